@@ -1,0 +1,166 @@
+"""The real ``Site``, whose processes report only what a test tells them to."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from dataclasses import replace
+from types import SimpleNamespace
+
+from holdfast.buildbot.supervisor import answers, directory, processes, site, status
+from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, Channel, Failure, Report
+
+
+class Process:
+    """A master. It ends at SIGKILL, and only notes other signals."""
+
+    def __init__(self, pid, command, env):
+        self.pid, self.python, self.env = pid, command[0], env
+        self.channel = Channel(socket.socket(fileno=os.dup(int(command[3]))))
+        self.report = Report(pulse=0, has_machines=False)
+        self.signals = []
+        self.code = self.returncode = None
+        self.is_stopped = self.is_blocked = self.holds_pythons_lock = False
+
+    def says(self, **changes):
+        self.report = replace(self.report, **changes)
+        return self
+
+    def stands_by(self):
+        return self.says(role=STANDBY, is_ready=True)
+
+    def leads(self):
+        return self.says(role=ACTIVE, is_ready=False)
+
+    def drains(self, builds=("nightly #7",)):
+        self.says(builds=list(builds), build_count=len(builds), ages_s=[3 * 3600] * len(builds))
+        return self.says(role=DRAINING, is_stopping=True)
+
+    def exits(self, code=0):
+        self.channel.send(self.report)
+        self.code = code
+
+    def run(self):
+        if self.code is None and not (self.is_stopped or self.holds_pythons_lock):
+            self.says(pulse=self.report.pulse + (not self.is_blocked))
+            self.channel.send(self.report)
+
+
+class NoNode:
+    pid = trouble = None
+    endpoint = ""
+
+    def step(self, *_):
+        pass
+
+    def status(self):
+        return None
+
+
+class Command:
+    """A caller. ``said`` is its result, its failure, or what it waits for."""
+
+    def __init__(self, answer):
+        self._answer, self.said, self.outcome = answer, None, "waiting"
+        self.go_on()
+
+    def go_on(self):
+        try:
+            if self.outcome == "waiting":
+                self.said = next(self._answer)
+        except StopIteration as end:
+            self.said, self.outcome = "\n".join(end.value.get("lines", ())), "done"
+        except Failure as failure:
+            self.said, self.outcome = "\n".join(failure.args), "failed"
+
+
+class Machine:
+    def __init__(self, monkeypatch):
+        self.now, self.all, self._commands = 0, [], []
+        for name in ("spawn", "send", "reaped", "is_stopped"):
+            monkeypatch.setattr(processes, name, getattr(self, f"_{name}"))
+        monkeypatch.setattr(processes, "end_session", lambda _: None)
+        monkeypatch.setattr(processes, "Sweeper", lambda _: SimpleNamespace(watch=lambda _: None))
+        monkeypatch.setattr(processes, "time", SimpleNamespace(monotonic=lambda: self.now))
+        monkeypatch.setattr(site, "Node", lambda _: NoNode())
+        monkeypatch.setenv("SECRET", "of the site")
+        monkeypatch.setenv("PYTHONPATH", "/release-1")
+        self.site = site.Site([], "/srv/master", is_foreground=False)
+
+    def close(self):
+        for twin in self.site.twins:
+            twin.ended(0)
+        for one in self.all:
+            one.channel.socket.close()
+
+    @property
+    def living(self):
+        return [one for one in self.all if one.code is None]
+
+    def wait(self, seconds=2, step=1):
+        for _ in range(seconds // step):
+            self.now += step
+            for twin in self.site.twins:
+                self.all[twin.pid].run()
+                twin.read_reports()
+            self.site.step(step)
+            for command in self._commands:
+                command.go_on()
+
+    def started(self):
+        """Returns the one master that is started within the next moments."""
+        count = len(self.all)
+        self.wait(3)
+        (new,) = self.all[count:]
+        return new
+
+    def pair(self):
+        both = self.started().leads(), self.started().stands_by()
+        self.wait()
+        return both
+
+    def hand_over(self, **request):
+        """Restarts a pair up to the drain. Returns the command, the old master and its heir."""
+        old, standby = self.pair()
+        command = self.ask("restart", **request)
+        heir = self.started().stands_by()
+        self.wait()
+        standby.exits()
+        self.wait()
+        return command, old.drains(), heir
+
+    def trio(self):
+        """Returns a draining master, the active one, and its standby."""
+        _, old, heir = self.hand_over()
+        three = old, heir.leads(), self.all[-1].stands_by()
+        self.wait()
+        return three
+
+    def ask(self, command, **request):
+        self._commands.append(Command(answers.to({"command": command, **request}, self.site)))
+        return self._commands[-1]
+
+    def orders(self, process):
+        return next(one.orders for one in self.site.twins if one.pid == process.pid)
+
+    def warnings(self):
+        return "\n".join(status.of(self.site)["warnings"])
+
+    def log(self):
+        return directory.LOG.read_text()
+
+    def _spawn(self, command, env, **_):
+        self.all.append(Process(len(self.all), command, env))
+        return self.all[-1]
+
+    def _send(self, pid, number):
+        self.all[pid].signals.append(number)
+        if number == signal.SIGKILL:
+            self.all[pid].code = -number
+
+    def _reaped(self):
+        return [(x.pid, x.code) for x in self.all if x.code is not None and x.returncode is None]
+
+    def _is_stopped(self, pid):
+        return self.all[pid].is_stopped

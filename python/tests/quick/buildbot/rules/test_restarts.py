@@ -1,0 +1,229 @@
+"""D16, D18: a restart takes effect, fails, or says what it waits for."""
+
+from __future__ import annotations
+
+import os
+import random
+from signal import SIGKILL, SIGTERM, SIGUSR1
+
+import pytest
+
+from holdfast.buildbot.supervisor import legacy
+from holdfast.buildbot.supervisor.environment import Environment
+from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure
+
+NEW = {"python": "/new/python", "variables": {"PYTHONPATH": "/release-2"}}
+
+
+def pass_trial(machine):
+    trial = machine.started()
+    assert machine.orders(trial).is_trial
+    trial.says(role=STANDBY, is_stopping=True).exits()
+    machine.wait()
+
+
+def test_active_master_hands_over_only_when_the_heir_is_ready_and_has_no_rival(machine):
+    old, standby = machine.pair()
+    restart = machine.ask("restart")
+    heir = machine.started()
+    assert standby.signals == []
+    heir.stands_by()
+    machine.wait(30)
+    assert (old.signals, standby.signals) == ([], [SIGUSR1])
+    standby.exits(), heir.says(is_ready=False)
+    machine.wait()
+    assert old.signals == []
+    heir.stands_by()
+    machine.wait()
+    assert (old.signals, restart.outcome) == ([SIGUSR1], "waiting")
+    old.drains(), heir.leads()
+    machine.wait()
+    assert restart.said == "Restarted: master 3 (pid 2) is active. The old master finishes 1 build."
+
+
+def test_standby_that_leaves_and_does_not_exit_holds_no_restart_back(machine):
+    old, standby = machine.pair()
+    machine.ask("restart")
+    machine.started().stands_by()
+    standby.says(is_stopping=True, is_ready=False)
+    machine.wait(7)
+    assert old.signals == [SIGUSR1]
+
+
+@pytest.mark.parametrize(
+    ("caller", "path", "secret", "warning"),
+    [
+        ({}, "/release-1", "of the site", "keep their PYTHONPATH"),
+        ({"MAINPID": "-1"}, "/release-1", "of the site", "keep their PYTHONPATH"),
+        ({"MAINPID": "own"}, "/release-2", "of the site", "that the unit does not set"),
+        ({"flag": "1"}, "/release-2", None, ""),
+    ],
+)
+def test_new_masters_get_the_callers_python_and_variables_only_if_asked(
+    machine, caller, path, secret, warning
+):
+    variables = {name: x.replace("own", str(os.getpid())) for name, x in caller.items()}
+    request = {**NEW, "variables": {**NEW["variables"], **variables}}
+    restart, _, heir = machine.hand_over(**request, replaces_variables="flag" in caller)
+    heir.leads()
+    machine.wait()
+    for one in (heir, machine.all[-1]):
+        assert one.python == "/new/python"
+        assert (one.env["PYTHONPATH"], one.env.get("SECRET")) == (path, secret)
+    assert warning in restart.said
+    assert ("warning" in restart.said) == bool(warning)
+    assert "release-" not in restart.said + machine.log() + machine.warnings()
+
+
+def test_replacements_keep_the_last_environment_after_a_refused_restart(machine):
+    active, standby = machine.pair()
+    restart = machine.ask("restart", **NEW, replaces_variables=True, is_urgent=True)
+    machine.started().says(errors=["ImportError"]).exits(1)
+    machine.wait()
+    assert (restart.outcome, active.signals, standby.signals) == ("failed", [], [])
+    assert "ImportError" in restart.said
+    standby.exits(1)
+    replacement = machine.started()
+    assert (replacement.python, replacement.env) == (active.python, active.env)
+    machine.ask("restart")
+    machine.started().stands_by()
+    machine.wait()
+    assert active.signals == [SIGUSR1]
+
+
+def test_restart_fails_if_a_later_one_brings_other_code(machine):
+    machine.pair()
+    first = machine.ask("restart", **NEW)
+    machine.started()
+    machine.ask("restart")
+    machine.started().stands_by()
+    machine.wait()
+    assert first.outcome == "failed"
+
+
+def test_queued_restart_names_the_builds_and_keeps_its_environment(machine):
+    old, active, standby = machine.trio()
+    restart = machine.ask("restart", **NEW)
+    pass_trial(machine)
+    assert restart.outcome == "done"
+    assert "queued: master 1 (pid 0) still finishes 1 build: nightly #7 (for 3 h)" in restart.said
+    assert "restart --now" in restart.said
+    standby.exits()
+    assert machine.started().stands_by().python == "/new/python"
+    machine.wait(60)
+    assert active.signals == []
+    old.exits()
+    machine.wait()
+    assert active.signals == [SIGUSR1]
+
+
+def test_urgent_restart_ends_the_old_masters_when_a_new_one_is_ready(machine):
+    old, active, standby = machine.trio()
+    restart = machine.ask("restart", is_urgent=True)
+    pass_trial(machine)
+    standby.exits()
+    heir = machine.started()
+    assert (old.signals, active.signals) == ([SIGUSR1], [])
+    heir.stands_by()
+    machine.wait()
+    assert (old.signals, active.signals) == ([SIGUSR1, SIGTERM], [SIGTERM])
+    active.exits(), heir.leads()
+    machine.wait(14)
+    assert (old.code, restart.outcome) == (None, "waiting")
+    machine.wait()
+    assert (old.signals[-1], restart.outcome) == (SIGKILL, "done")
+
+
+def test_restart_waits_for_the_services_and_fails_with_one_of_them(machine):
+    restart, _, heir = machine.hand_over()
+    heir.leads().says(starting_services=["bot"])
+    machine.wait(20)
+    assert restart.said == "services are starting: 'bot'"
+    heir.says(starting_services=[], warnings=["the service 'bot' has failed to start: OSError"])
+    machine.wait()
+    assert (restart.outcome, heir.signals) == ("failed", [])
+    assert "stays active" in restart.said
+    assert "'bot' has failed" in restart.said
+    assert "'bot' has failed" in machine.warnings()
+
+
+def test_restart_fails_if_the_new_master_dies_on_its_way_to_the_role(machine):
+    restart, _, heir = machine.hand_over()
+    heir.exits(3)
+    machine.wait()
+    assert restart.outcome == "failed"
+    assert "exited with code 3" in restart.said
+
+
+def test_start_timeout_counts_from_the_last_progress_and_ends_only_the_command(machine):
+    start = machine.ask("start", patience_s=10)
+    first = machine.started().says(last_line="loading")
+    machine.wait(10)
+    assert start.outcome == "waiting"
+    machine.wait(1)
+    assert (start.outcome, first.signals) == ("failed", [])
+
+
+def test_hung_reconfiguration_of_an_old_master_holds_no_later_one_back(machine):
+    old, standby = machine.pair()
+    hung = machine.ask("reconfig")
+    machine.ask("restart")
+    heir = machine.started().stands_by()
+    machine.wait()
+    standby.exits(), old.drains(), heir.leads()
+    machine.wait()
+    assert (hung.outcome, machine.orders(heir).reconfig) == ("done", 0)
+    machine.ask("reconfig")
+    machine.wait()
+    assert machine.orders(heir).reconfig == 1
+
+
+@pytest.mark.parametrize(
+    ("request_", "cause"),
+    [
+        ({"is_urgent": True}, "--now"),
+        ({"replaces_variables": True}, "--replace-env"),
+        ({"python": "/new/python"}, "not /new/python"),
+        ({"variables": {"MAINPID": "7", "PYTHONPATH": "/new"}}, "PYTHONPATH"),
+    ],
+)
+def test_what_release_0_5_would_ignore_fails_beforehand(request_, cause):
+    running = Environment("/old/python", {"A": "1", "NOTIFY_SOCKET": "@"})
+    usual = {"is_urgent": False, "replaces_variables": False, "python": "/old/python"}
+    assert legacy.check({**usual, "variables": {"A": "1", "MAINPID": "7"}}, running, 7) == []
+    with pytest.raises(Failure, match=f"{cause}.*full stop"):
+        legacy.check({**usual, **request_}, running, 7)
+
+
+def obey(machine, one):
+    """Takes a process one step further."""
+    role = one.report.role
+    if role == STARTING and machine.orders(one).is_trial:
+        one.says(role=STANDBY, is_stopping=True).exits()
+    elif role == STARTING:
+        one.stands_by()
+    elif one.signals:
+        one.drains() if role == ACTIVE else one.exits()
+    elif all(other.report.role != ACTIVE for other in machine.living):
+        one.leads()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_restarts_and_crashes_in_any_order_end_in_a_pair_on_the_newest_code(machine, seed):
+    chance = random.Random(seed)
+    machine.pair()
+    for nth in range(200):
+        if nth == 100 or (nth < 100 and chance.random() < 0.1):
+            machine.ask("restart", python=f"/{nth}")
+        for one in machine.living:
+            if nth < 100 and chance.random() < 0.03:
+                one.exits(1)
+            elif chance.random() < 0.4:
+                obey(machine, one)
+        machine.wait(1)
+        slots = [x.orders.slot for x in machine.site.twins if not x.orders.is_trial]
+        assert sorted(slots) == sorted(set(slots) & {1, 2, 3})
+        assert sum(one.report.role == DRAINING for one in machine.living) <= 1
+    assert all(x.report.role == STARTING for x in machine.all if SIGKILL in x.signals)
+    left = sorted((one.report.role, one.python) for one in machine.living)
+    assert left == [(ACTIVE, "/100"), (STANDBY, "/100")]
