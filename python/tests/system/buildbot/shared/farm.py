@@ -26,7 +26,7 @@ from tests.support.scale import HANG, is_timed, scale
 LEASE = 3.0 if is_timed() else 4.0
 GRACE = scale(10.0, 4.0)
 SUCCESS, RETRY, CANCELLED = 0, 5, 6
-RELEASES = {"0.3.0": "aafc3712", "0.4.0": "170ce3fa"}
+RELEASES = {"0.3.0": "aafc3712", "0.4.0": "170ce3fa", "0.5.0": "82599bf3"}
 
 WORKER = """
 import sys
@@ -44,6 +44,14 @@ BUILDBOTS_RACE = re.compile(r"Traceback.*\n(?:\t .*\n)+\t.*'NoneType' .* 'nextWo
 
 It starts the build when a worker attaches.
 """
+
+
+def unpack_release(version, directory):
+    """Puts the Python package of a release into a new directory."""
+    directory.mkdir()
+    tree = f"{RELEASES[version]}:python"
+    files = subprocess.check_output(["git", "archive", tree, "holdfast"], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=files, cwd=directory, check=True)
 
 
 class Host(Master):
@@ -89,10 +97,7 @@ class Host(Master):
     def start_released(self, version="0.3.0"):
         """Starts the master once with the plug-in of a release."""
         directory, tac = self.path / "released", self.path / "buildbot.tac"
-        directory.mkdir()
-        tree = f"{RELEASES[version]}:python"
-        files = subprocess.check_output(["git", "archive", tree, "holdfast"], cwd=ROOT)
-        subprocess.run(["tar", "x"], input=files, cwd=directory, check=True)
+        unpack_release(version, directory)
         usual = tac.read_text()
         tac.write_text(f"import sys; sys.path.insert(0, {str(directory)!r})\n{usual}")
         self.farm.start(self)

@@ -28,6 +28,12 @@ def stop(quickMode=False, **options):
     return stop_builds(quickMode, **options)
 portal.login, master.botmaster.cleanShutdown = late, stop
 """
+HANG_IN_A_RECONFIGURATION = """
+from twisted.internet import defer
+master.kept = defer.Deferred()
+master.www.reconfigServiceWithBuildbotConfig = lambda _: master.kept
+master.reconfig()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -182,3 +188,16 @@ def test_clean_stop_of_all_masters_starts_nothing_new_and_ends(rig):
     assert [one.process.wait(HANG) for one in rig.hosts] == [0, 0]
     assert (rig.results("last"), rig.results("next")) == ([SUCCESS], [])
     rig.start(old)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGTERM])
+def test_role_moves_and_the_master_exits_in_a_reconfiguration_that_hangs(rig, number):
+    old, heir = rig.pair()
+    old.ask(HANG_IN_A_RECONFIGURATION)
+    began = old.signal(number)
+    rig.wait_active(heir)
+    assert now() - began < bound(30)
+    assert old.process.wait(HANG) == 0
+    old.excuse_errors()
+    assert rig.build("quick", f"after-a-hang-{number}") is heir

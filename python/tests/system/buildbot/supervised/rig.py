@@ -25,7 +25,7 @@ from tests.support.cluster import wait_until
 from tests.support.ports import reserved
 from tests.support.scale import HANG, is_timed
 
-from ..shared.farm import WORKER
+from ..shared.farm import WORKER, unpack_release
 
 COMMAND = [sys.executable, str(PYTHON / "data/scripts/holdfast-buildbot")]
 SUCCESS, RETRY = 0, 5
@@ -109,12 +109,37 @@ class Rig(contextlib.ExitStack):
         process = self.enter_context(subprocess.Popen(command, start_new_session=True))
         self.callback(os.killpg, process.pid, signal.SIGKILL)
 
+    def use_release(self, version):
+        """Makes the commands use a release's package, until the returned folder is deleted."""
+        unpack_release(version, folder := self.path / "released")
+        self.env["PYTHONPATH"] = f"{folder}:{self.env['PYTHONPATH']}"
+        return folder
+
+    def start_in_foreground(self, command, **options):
+        """Returns the process when its site is healthy. ``output`` gets what it prints."""
+        (self.directory / ".holdfast/control").unlink(missing_ok=True)
+        with (self.path / "output").open("wb") as output:
+            options = {"env": self.env, "stdout": output, "cwd": self.path, **options}
+            process = self.enter_context(subprocess.Popen(command, **options))
+        self.callback(process.kill)
+
+        def answers():
+            assert process.poll() is None, (self.path / "output").read_text()
+            with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):
+                return self.status()
+
+        wait_until(answers, "the supervisor starts")
+        self.wait_healthy()
+        return process
+
     def status(self):
         """Asks the supervisor as the command does, which would take a tenth of a second."""
         folder = os.open(self.directory / ".holdfast", os.O_RDONLY)
         with socket.socket(socket.AF_UNIX) as end, end.makefile() as answer:
-            end.connect(f"/proc/self/fd/{folder}/control")
-            os.close(folder)
+            try:
+                end.connect(f"/proc/self/fd/{folder}/control")
+            finally:
+                os.close(folder)
             end.sendall(b'{"command": "status"}\n')
             return json.loads(answer.readline())["result"]
 
