@@ -173,7 +173,9 @@ class Supervised:
             self._fail(failure.value)
         elif failure is not None and (found := _HALF_ACTIVE.fullmatch(str(event.get("why")))):
             cause = files.describe(failure.value)[:ERROR_MAX]
-            self._half_active[found[1]] = f"{found[1]!r} has failed in its activation: {cause}"
+            is_service = found[1] in self._master.config.services
+            what = wire.FAILED_TO_START if is_service else wire.FAILED_TO_ACTIVATE
+            self._half_active[found[1]] = f"{found[1]!r} {what}{cause}"
         elif self._standing is None:
             self._connection.tell(last_line=logger.formatEvent(event)[:200])
 

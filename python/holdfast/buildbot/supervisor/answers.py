@@ -9,7 +9,14 @@ from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, Optional
 
 from holdfast.buildbot.supervisor import status
-from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, REPORT_S, STARTING, Failure
+from holdfast.buildbot.supervisor.wire import (
+    ACTIVE,
+    DRAINING,
+    FAILED_TO_ACTIVATE,
+    REPORT_S,
+    STARTING,
+    Failure,
+)
 
 if TYPE_CHECKING:
     from holdfast.buildbot.supervisor.site import Site
@@ -21,8 +28,10 @@ Waiting = Generator[Optional[str], None, None]
 
 SERVICES_S = 60.0
 """How long a command waits for services that are still starting, in seconds."""
+ACTIVATION_S = 1.5
+"""How long it then looks for failures of what the master claims once it is active, in seconds."""
 LINGERING_S = 30.0
-"""After this time, a command names a master that should have exited, in seconds."""
+"""A restart is queued behind an old master without builds after this time, in seconds."""
 
 
 def to(request: dict[str, Any], site: Site) -> Answer:
@@ -34,9 +43,12 @@ def to(request: dict[str, Any], site: Site) -> Answer:
         site.stop(signal.SIGUSR1 if request.get("is_clean") else signal.SIGTERM)
         while request.get("waits") and not site.is_over:
             builds = sum(one.report.build_count for one in site.twins)
-            slow = (one for one in site.twins if one.vigil.blocked_s > LINGERING_S)
-            more = "".join(f"; {status.holding_up(one)}: kill -9 {one.pid} ends it" for one in slow)
-            yield f"running builds: {builds}{more}"
+            stuck = [
+                f"{status.holding_up(x)}; kill -9 {x.pid} ends it"
+                for x in site.twins
+                if _is_stuck(x)
+            ]
+            yield ". ".join([f"running builds: {builds}", *stuck])
         return _said("Stopped." if site.is_over else "Stopping.")
     if command == "start":
         return (yield from _start(site, patience_s))
@@ -57,7 +69,8 @@ def _start(site: Site, patience_s: float) -> Answer:
         yield _starting(site)
     while not (site.active or any(one.report.has_rival for one in site.twins)):
         _refuse_if_stopping(site)
-        yield "an earlier master counts as active until it is known to be dead"
+        _refuse_if_stalled(site, patience_s)
+        yield "services are starting, or an earlier master is not yet known to be dead"
     while not (site.standby or site.failure):
         _refuse_if_stopping(site)
         yield _starting(site)
@@ -74,8 +87,9 @@ def _restart(site: Site, request: dict[str, Any], patience_s: float) -> Answer:
     yield from _accepted(site, generation, patience_s)
     if site.environment != environment:
         raise Failure("replaced", "a later restart with another environment has replaced this one")
-    while site.active is None or site.active.generation < generation:
+    while not _is_led_by(site, generation):
         _refuse_if_failed(site, generation)
+        _refuse_if_stalled(site, patience_s)
         old = _older(site, generation)
         # If the active master is leaving, the drain is this restart's own.
         is_behind = site.active and not site.active.is_leaving and old and _is_slow(old[0])
@@ -84,10 +98,14 @@ def _restart(site: Site, request: dict[str, Any], patience_s: float) -> Answer:
             line = f"The configuration is good, and the restart is queued: {why}."
             return _said(line, status.HURRY, status.newer_version(site), warnings=warnings)
         yield _starting(site) or _held_up(old)
-    active = site.active
     yield from _services_started(site)
-    while waits and (old := _older(site, generation)):
+    while (old := _older(site, generation) if waits else []) or not _is_led_by(site, generation):
+        if not _is_led_by(site, generation):
+            _refuse_if_failed(site, generation)
         yield _held_up(old)
+    active = site.active
+    assert active is not None, "the loop has waited for one"
+    warnings += [one for one in active.report.warnings if FAILED_TO_ACTIVATE in one]
     counts = filter(None, (one.report.build_count for one in _older(site, generation)))
     rest = "".join(f" The old master finishes {status.builds(count)}." for count in counts)
     line = f"Restarted: {active} is active.{rest}"
@@ -115,6 +133,9 @@ def _services_started(site: Site) -> Waiting:
             cause = f"{active} stays active" if active in site.twins else f"{active} has ended"
             raise Failure("service-failed", what, cause, "see holdfast-buildbot status")
         yield f"services are starting: {names}"
+    until_s = active.vigil.running_s + ACTIVATION_S
+    while active in site.twins and active.vigil.running_s < until_s:
+        yield None
     status.refuse_failed_services(active.report.warnings)
 
 
@@ -144,16 +165,19 @@ def _refuse_if_stopping(site: Site) -> None:
 
 def _refuse_if_failed(site: Site, generation: int) -> None:
     _refuse_if_stopping(site)
+    if site.generation < generation and site.refused is not None:
+        raise site.refused[1]
     if site.failure is not None:
         raise site.failure
     if site.crash is not None and site.crash[0] >= generation:
-        what = "the new master has ended before it became active, and is started again"
+        what = "the new master has ended, and is started again"
         raise Failure("bad-configuration", what, site.crash[1], "see holdfast-buildbot status")
 
 
 def _refuse_if_stalled(site: Site, patience_s: float) -> None:
     for twin in site.twins:
-        if twin.generation == site.asked and twin.vigil.stalled_s > patience_s:
+        idle_s = twin.vigil.stalled_s if twin.role == STARTING else twin.vigil.blocked_s - REPORT_S
+        if twin.generation == site.asked and idle_s > patience_s:
             raise _no_progress(twin, patience_s)
 
 
@@ -161,6 +185,10 @@ def _no_progress(twin: Twin, seconds: float) -> Failure:
     what = f"{twin} has shown no progress for {seconds:g} s"
     advice = "it goes on; see holdfast-buildbot status"
     return Failure("time-out", what, twin.report.last_line, advice)
+
+
+def _is_led_by(site: Site, generation: int) -> bool:
+    return site.active is not None and site.active.generation >= generation
 
 
 def _older(site: Site, generation: int) -> list[Twin]:
@@ -172,6 +200,11 @@ def _older(site: Site, generation: int) -> list[Twin]:
 def _is_slow(twin: Twin) -> bool:
     is_busy = twin.report.build_count > 0 or twin.vigil.lingering_s > LINGERING_S
     return twin.role == DRAINING and is_busy
+
+
+def _is_stuck(twin: Twin) -> bool:
+    is_due = twin.signalled is signal.SIGTERM or not twin.report.build_count
+    return twin.vigil.blocked_s > LINGERING_S or (is_due and twin.vigil.leaving_s > LINGERING_S)
 
 
 def _is_following(twin: Twin) -> bool:

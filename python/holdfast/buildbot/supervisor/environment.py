@@ -34,7 +34,8 @@ class Environment:
         """Returns the environment that a restart asks for, and warnings for its caller."""
         python = request.get("python") or self.python
         if "variables" not in request:
-            return Environment(python, self.variables), []
+            old = f"this command is of Holdfast 0.5.0 and names no Python, so masters use {python}"
+            return Environment(python, self.variables), [] if "python" in request else [old]
         mine, theirs = self.variables, request["variables"]
         new = {name: value for name, value in theirs.items() if name not in _OF_SUPERVISOR}
         kept = {name: value for name, value in mine.items() if name in _OF_SUPERVISOR}
@@ -47,6 +48,10 @@ class Environment:
                 warnings.append(
                     f"the masters keep variables that the unit does not set: {listed(lacking)}. "
                     "restart --replace-env drops them"
+                )
+            if new.get("PATH") not in (None, mine.get("PATH")):
+                warnings.append(
+                    "the masters get the unit's PATH, which differs from their last one"
                 )
             mine = {**mine, **new}
         elif theirs.get("PYTHONPATH", "") != mine.get("PYTHONPATH", ""):

@@ -7,7 +7,7 @@ because it could win the role, and then the active master, which drains.
 Invariants:
 
 - At most three masters run, and only one of them drains.
-- Only a candidate runs in an environment that no master has started in.
+- A generation that has only passed a trial is given up if its first master does not start.
 - A master counts as dead only when it has been reaped.
 """
 
@@ -37,7 +37,9 @@ START_MIN_S = 60.0
 CANDIDATE_S = 10.0
 """How long a missing standby waits for a candidate, which would make it needless, in seconds."""
 EXIT_S = 5.0
-"""How long a hand-over waits for the exit of a standby that is known to leave, in seconds."""
+"""How long the active master waits for the exit of a standby that leaves, in seconds."""
+STUCK_S = 20.0
+"""The same for one that has not answered its signal. It will see that before it sees the role."""
 HURRY_S = 15.0
 """How long ``restart --now`` lets an old master stop in order, in seconds."""
 
@@ -63,6 +65,8 @@ class Site:
         """The masters of lower generations do not finish their builds."""
         self.environment = self._wanted = Environment(sys.executable, dict(os.environ))
         """That of the newest generation that has started."""
+        self._proven = (0, self.environment)
+        """The newest generation of which a master has finished its start."""
         self.crash: tuple[int, str] | None = None
         """The generation of the last master that has ended unasked after its start, and how."""
         self._run = secrets.token_hex(6)
@@ -147,7 +151,7 @@ class Site:
             self._watch(twin, seconds)
         if self.stop_signal is None:
             self._try_candidate()
-            self._hurry(seconds)
+            self._hurry()
             self._retire()
             self._replenish(seconds)
         else:
@@ -162,6 +166,8 @@ class Site:
         vigil = twin.vigil
         if twin.role != STARTING and not vigil.running_s and not twin.orders.is_trial:
             self._start_limit_s = max(START_MIN_S, 3 * vigil.starting_s)
+            if twin.generation > self._proven[0] and not twin.is_leaving:
+                self._proven = (twin.generation, twin.environment)
         twin.watch(seconds, has_heir=self.active not in (None, twin))
         if twin.signalled is signal.SIGKILL:
             return
@@ -174,6 +180,8 @@ class Site:
             advice = f"it is tried again with twice the time; see {STANDBY_LOG}"
             self.failure = Failure("bad-configuration", "a master does not start", cause, advice)
             self._start_limit_s *= 2
+            if self.active is None:
+                self._fall_back(self.failure)
         if why is not None:
             self._has_lost_one = True
             _kill(twin, why)
@@ -196,6 +204,7 @@ class Site:
             self._backoff.ended(was_sound=twin.vigil.running_s >= processes.SOUND_S)
             if twin.role == STARTING:
                 self.failure = twin.failure("a master does not start")
+                self._fall_back(self.failure)
             else:
                 self.crash = (twin.generation, f"{twin} {processes.describe_end(code)}")
 
@@ -224,16 +233,25 @@ class Site:
         if self.generation == 0:
             self.stop_signal = signal.SIGTERM
 
-    def _hurry(self, seconds: float) -> None:
+    def _fall_back(self, failure: Failure) -> None:
+        """A trial does not apply its configuration, so the release may still be broken."""
+        if 0 < self._proven[0] < self.generation:
+            note(f"giving up the queued restart: {failure.cause}")
+            if self.refused is None or self.refused[0] < self.generation:
+                self.refused = (self.generation, failure)
+            self.generation, self.environment = self._proven
+            self._hurried_below = 0
+
+    def _hurry(self) -> None:
         """Builds are interrupted only when a new master is there to retry them."""
         heirs = filter(None, (self.active, self.standby))
         has_heir = any(one.generation >= self._hurried_below for one in heirs)
-        for twin in (one for one in self.twins if one.generation < self._hurried_below):
+        for twin in self.twins:
+            is_idle = not (twin.role == ACTIVE or twin.report.build_count)
             if twin.signalled is signal.SIGTERM:
-                twin.vigil.hurried_s += seconds
-                if twin.vigil.hurried_s > HURRY_S:
+                if twin.vigil.leaving_s > HURRY_S:
                     _kill(twin, f"it has not stopped within {HURRY_S:g} s of restart --now")
-            elif has_heir or not (twin.role == ACTIVE or twin.report.build_count):
+            elif twin.generation < self._hurried_below and (has_heir or is_idle):
                 twin.ask_to_end(signal.SIGTERM)
 
     def _retire(self) -> None:
@@ -268,7 +286,8 @@ class Site:
 
     def _wind_down(self, how: signal.Signals) -> None:
         """The standby goes first, or the stop would make it active."""
-        for twin in list(self._with(STARTING, STANDBY)) or self.twins:
+        rivals = [one for one in self._with(STARTING, STANDBY) if not _has_withdrawn(one)]
+        for twin in rivals or self.twins:
             twin.ask_to_end(how)
 
     def _free_slots(self) -> set[int]:
@@ -366,4 +385,5 @@ def _kill(twin: Twin, why: str) -> None:
 
 def _has_withdrawn(twin: Twin) -> bool:
     """Whether a standby is slow to exit, but would not take the role."""
-    return twin.role == STANDBY and twin.report.is_stopping and twin.vigil.lingering_s > EXIT_S
+    patience_s = EXIT_S if twin.report.is_stopping else STUCK_S
+    return twin.role == STANDBY and twin.vigil.lingering_s > patience_s

@@ -73,7 +73,7 @@ def holding_up(twin: Twin) -> str:
     if twin.vigil.blocked_s > 2 * wire.REPORT_S:
         return _blocked(twin)
     if twin.role == wire.ACTIVE:
-        return "; ".join([f"{twin} has yet to hand over", *report.warnings])
+        return "; ".join([f"{twin} is still active", *report.warnings])
     if not report.build_count:
         return "; ".join([f"{twin} has no builds, and has yet to exit", *report.warnings])
     aged = [f"{name} (for {_duration(age)})" for name, age in zip(report.builds, report.ages_s)]

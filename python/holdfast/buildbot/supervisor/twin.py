@@ -101,7 +101,7 @@ class Twin:
         if self.signalled not in (how, signal.SIGKILL) and (
             self.signalled is not signal.SIGTERM or how is signal.SIGKILL
         ):
-            self.signalled = how
+            self.signalled, self.vigil.leaving_s = how, 0.0
             processes.send(self.pid, how)
 
     def watch(self, seconds: float, *, has_heir: bool) -> None:
@@ -109,6 +109,7 @@ class Twin:
         report, vigil = self.report, self.vigil
         is_done = has_heir and self.is_leaving and not (report.build_count or report.has_machines)
         vigil.passed(seconds, report, is_stopped=processes.is_stopped(self.pid), is_done=is_done)
+        vigil.leaving_s += 0.0 if self.signalled is None else seconds
         self._log_stacks()
         # A short watchdog leaves no time for the stack after a minute.
         is_slow = vigil.blocked_s >= min(SLOW_S, max(report.watchdog_s or SLOW_S, wire.REPORT_S))

@@ -29,13 +29,13 @@ class Vigil:
     starting_s: float = 0.0
     """Its start, without the waits for others."""
     stalled_s: float = 0.0
-    """The part of that since the last new line of its log."""
+    """Since the last new line in the log of its start."""
     running_s: float = 0.0
     """Since the end of its start."""
     lingering_s: float = 0.0
     """Since nothing has kept it from exiting."""
-    hurried_s: float = 0.0
-    """Since ``restart --now`` has asked it to end."""
+    leaving_s: float = 0.0
+    """Since the last signal that has asked it to end."""
 
     @property
     def is_responsive(self) -> bool:
@@ -58,8 +58,8 @@ class Vigil:
         if report.role != wire.STARTING:
             self.running_s += seconds
             self.blocked_s += seconds
-        elif not report.is_waiting:
-            self.starting_s += seconds
+        else:
+            self.starting_s += 0.0 if report.is_waiting else seconds
             self.stalled_s += seconds
 
     def verdict(self, report: Report) -> str | None:

@@ -28,6 +28,8 @@ MAIN = "from holdfast.buildbot.supervised import main; main()"
 """The program of a master, in all releases."""
 FAILED_TO_START = "has failed to start: "
 """Part of the warning about a service, which also passes a supervisor of release 0.5.0."""
+FAILED_TO_ACTIVATE = "has failed in its activation: "
+"""The same for a scheduler or change source, without which stock Buildbot starts too."""
 
 STARTING, STANDBY, ACTIVE, DRAINING = "starting", "standby", "active", "draining"
 CONFIGURATION = "the loaded configuration"

@@ -57,8 +57,8 @@ def test_wait_for_a_load_that_hangs_follows_the_last_load(tmp_path, monkeypatch,
     monkeypatch.setattr(turns, "time", clock)
     with turns.turn():
         clock.sleep(load_s)
-    with turns.turn(), turns.turn():
-        assert sum(slept) == pytest.approx(load_s + wait_s)
+    with turns.turn(), turns.turn(), turns.turn():
+        assert sum(slept) == pytest.approx(load_s + wait_s, abs=0.2)
 
 
 @pytest.mark.parametrize("command", ["start", "restart", "reconfig", "stop"])

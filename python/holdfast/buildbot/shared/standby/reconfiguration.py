@@ -131,11 +131,12 @@ class Reconfiguration:
 
     async def _apply_to_services(self, apply: Call, new_config: Any) -> None:
         manager = self._master.service_manager
+        before = dict(manager.namedServices)
         self._of_services = applying = apply(new_config)
         try:
             await applying
         except Exception:
-            for service in list(manager):
+            for service in [one for one in manager if before.get(one.name) is not one]:
                 restart.forget_unless_started(service, manager)
             raise
         finally:

@@ -138,7 +138,9 @@ class Machine:
         return three
 
     def ask(self, command, **request):
-        self._commands.append(Command(answers.to({"command": command, **request}, self.site)))
+        self._commands.append(
+            Command(answers.to({"command": command, "python": None, **request}, self.site))
+        )
         return self._commands[-1]
 
     def orders(self, process):

@@ -28,7 +28,7 @@ def test_active_master_hands_over_only_when_the_heir_is_ready_and_has_no_rival(m
     heir = machine.started()
     assert standby.signals == []
     heir.stands_by()
-    machine.wait(30)
+    machine.wait(15)
     assert (old.signals, standby.signals) == ([], [SIGUSR1])
     standby.exits(), heir.says(is_ready=False)
     machine.wait()
@@ -37,17 +37,22 @@ def test_active_master_hands_over_only_when_the_heir_is_ready_and_has_no_rival(m
     machine.wait()
     assert (old.signals, restart.outcome) == ([SIGUSR1], "waiting")
     old.drains(), heir.leads()
-    machine.wait()
+    machine.wait(3)
     assert restart.said == "Restarted: master 3 (pid 2) is active. The old master finishes 1 build."
 
 
-def test_standby_that_leaves_and_does_not_exit_holds_no_restart_back(machine):
+@pytest.mark.parametrize("command", ["restart", "stop"])
+@pytest.mark.parametrize(("has_answered", "seconds"), [(True, 7), (False, 22)])
+def test_standby_that_does_not_exit_holds_nothing_back(machine, command, has_answered, seconds):
     old, standby = machine.pair()
-    machine.ask("restart")
-    machine.started().stands_by()
-    standby.says(is_stopping=True, is_ready=False)
-    machine.wait(7)
+    asked = machine.ask(command, is_clean=True, waits=True)
+    if command == "restart":
+        machine.started().stands_by()
+    standby.says(is_stopping=has_answered)
+    machine.wait(seconds)
     assert old.signals == [SIGUSR1]
+    machine.wait(30)
+    assert "master 2 (pid 1) has no builds, and has yet to exit" in asked.said
 
 
 @pytest.mark.parametrize(
@@ -66,7 +71,7 @@ def test_new_masters_get_the_callers_python_and_variables_only_if_asked(
     request = {**NEW, "variables": {**NEW["variables"], **variables}}
     restart, _, heir = machine.hand_over(**request, replaces_variables="flag" in caller)
     heir.leads()
-    machine.wait()
+    machine.wait(3)
     for one in (heir, machine.all[-1]):
         assert one.python == "/new/python"
         assert (one.env["PYTHONPATH"], one.env.get("SECRET")) == (path, secret)
@@ -134,21 +139,51 @@ def test_urgent_restart_ends_the_old_masters_when_a_new_one_is_ready(machine):
     assert (old.signals[-1], restart.outcome) == (SIGKILL, "done")
 
 
+def test_release_that_passes_only_its_trial_is_given_up_with_its_urgency(machine):
+    old, active, standby = machine.trio()
+    restart = machine.ask("restart", **NEW, is_urgent=True)
+    pass_trial(machine)
+    standby.exits()
+    machine.started().says(errors=["no such plug-in"]).exits(1)
+    standby = machine.started().stands_by()
+    machine.wait()
+    assert (restart.outcome, standby.python) == ("failed", active.python)
+    assert "the last restart has failed" in machine.warnings()
+    machine.ask("restart")
+    pass_trial(machine)
+    standby.exits()
+    machine.started().stands_by()
+    machine.wait()
+    assert (old.signals, active.signals) == ([SIGUSR1], [])
+
+
+def test_restart_shows_a_scheduler_that_fails_after_the_hand_over(machine):
+    restart, _, heir = machine.hand_over()
+    heir.leads()
+    machine.wait(1)
+    heir.says(warnings=["'nightly' has failed in its activation: OSError"])
+    machine.wait()
+    assert "is active. The old master finishes 1 build.\nwarning: 'nightly'" in restart.said
+
+
 def test_restart_waits_for_the_services_and_fails_with_one_of_them(machine):
     restart, _, heir = machine.hand_over()
     heir.leads().says(starting_services=["bot"])
     machine.wait(20)
     assert restart.said == "services are starting: 'bot'"
     heir.says(starting_services=[], warnings=["the service 'bot' has failed to start: OSError"])
-    machine.wait()
+    machine.wait(3)
     assert (restart.outcome, heir.signals) == ("failed", [])
     assert "stays active" in restart.said
     assert "'bot' has failed" in restart.said
     assert "'bot' has failed" in machine.warnings()
 
 
-def test_restart_fails_if_the_new_master_dies_on_its_way_to_the_role(machine):
-    restart, _, heir = machine.hand_over()
+@pytest.mark.parametrize("role", [STANDBY, ACTIVE])
+def test_waiting_restart_fails_if_the_new_master_dies(machine, role):
+    restart, _, heir = machine.hand_over(waits=True)
+    heir.says(role=role)
+    machine.wait(5)
     heir.exits(3)
     machine.wait()
     assert restart.outcome == "failed"

@@ -24,7 +24,8 @@ class Broken(BuildbotService):
         raise OSError('no token')
 
 site['title'] = os.environ.get('RELEASE', 'first')
-site['services'] += [Broken(name='bot')] if site['title'] == 'broken' else []
+is_broken = site['title'] == 'broken'
+site['services'] += [Broken(name='bot'), util.HoldfastOne(Broken(name='one'))] * is_broken
 """
 LATE_FAILURE = """
 from buildbot.db.connector import DBConnector
@@ -77,6 +78,7 @@ def test_service_that_raises_fails_the_restart(rig):
     assert failure in rig.run("restart", "--replace-env", code=1)
     assert rig.title() == "broken"
     assert failure in rig.run("status", code=None)
+    rig.wait_warning("one' has failed to start: OSError")
 
 
 def test_urgent_restart_from_the_unit_retries_the_build_that_never_ends(rig):
