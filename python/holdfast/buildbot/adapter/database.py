@@ -13,6 +13,7 @@ _BUILDSETS = Part("buildbot.db.buildsets:BuildsetsConnectorComponent")
 _SCHEDULERS = Part("buildbot.db.schedulers:SchedulersConnectorComponent")
 _BUILD_UPDATES = Part("buildbot.data.builds:Build")
 _REQUEST_UPDATES = Part("buildbot.data.buildrequests:BuildRequest")
+_WORKER_UPDATES = Part("buildbot.data.workers:Worker")
 
 _DB.uses(Use.SHARED, "configured_db_config upsert")
 _MODEL.uses(Use.ALWAYS, "objects object_state masters changesource_masters buildrequest_claims")
@@ -109,7 +110,28 @@ WORKER_DISCONNECTED = Part("buildbot.db.workers:WorkersConnectorComponent").hook
     Use.SHARED, "workerDisconnected(workerid, masterid)"
 )
 """All masters learn when a worker's absence began."""
-WORKER_MISSING = Part("buildbot.data.workers:Worker").hook(
+WORKER_MISSING = _WORKER_UPDATES.hook(
     Use.SHARED, "workerMissing(workerid, masterid, last_connection, notify)"
 )
 """Only one master reports a missing worker."""
+
+LOG_IN = _WORKER_UPDATES.hook(Use.SHARED, "workerConnected(workerid, masterid, workerinfo)")
+"""Buildbot gives the worker to its builders afterwards, so it must not overtake a logout."""
+LOG_OUT = _WORKER_UPDATES.hook(Use.SHARED, "workerDisconnected(workerid, masterid)")
+"""Buildbot takes the worker from its builders afterwards, even if it has logged in again."""
+SET_WORKER_PAUSED = _WORKER_UPDATES.hook(
+    Use.SHARED, "set_worker_paused(workerid, paused, pause_reason)"
+)
+"""Buildbot does not wait for this write, so it may replace a later one."""
+SET_WORKER_GRACEFUL = _WORKER_UPDATES.hook(Use.SHARED, "set_worker_graceful(workerid, graceful)")
+"""Buildbot does not wait for this write, so it may replace a later one."""
+ENABLE_SCHEDULER = Part("buildbot.data.schedulers:Scheduler").hook(
+    Use.SHARED, "schedulerEnable(schedulerid, v)"
+)
+"""A user's second click must not overtake the first."""
+DESCRIBE_BUILDER = Part("buildbot.data.builders:Builder").hook(
+    Use.SHARED,
+    """updateBuilderInfo(builderid, description, description_format, description_html, projectid,
+    tags)""",
+)
+"""The builds of a virtual builder do not wait for this write."""

@@ -22,7 +22,7 @@ from holdfast.buildbot.core.loops import SWEEP_S, Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.shared import subscriptions
-from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database import dialects, order
 from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
@@ -307,6 +307,7 @@ class Shared:
     def _install(self) -> None:
         master, patches = self._master, self._patches
         self._fence.set(master.db.pool, adapter.database.DO, self._transactions.do)
+        order.install(master, self._fence)
         hooks.install(master, patches)
         lost_workers.install()
         subscriptions.install(master, patches, self._events, self._reports, self._waits)

@@ -34,6 +34,7 @@ from holdfast.buildbot.shared.standby.locks import Locks
 from holdfast.buildbot.shared.standby.ports import Ports
 from holdfast.buildbot.shared.standby.reconfiguration import Reconfiguration
 from holdfast.buildbot.shared.standby.services import Services
+from holdfast.buildbot.shared.standby.unusable import Unusable
 from holdfast.buildbot.shared.standby.workers import Workers
 
 if TYPE_CHECKING:
@@ -97,6 +98,7 @@ class Role:
         self._ports = Ports(master, patches, self._is_sole, is_lent=is_supervised)
         self._services = Services(master, patches)
         self._workers = Workers(master, patches)
+        self._unusable = Unusable(master)
         self._builds = Builds(master, patches, remains, self._workers.leaving)
         self._drain = Drain(master, rows, self._workers, self._builds, Locks(master, patches))
         self._footprints = Footprints(master, patches, remains.footprints)
@@ -155,7 +157,8 @@ class Role:
 
     def _warnings(self) -> list[str]:
         held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
-        return [*self._reconfiguration.warnings(), *self._builds.warnings, *held]
+        unusable = self._unusable.warnings()
+        return [*self._reconfiguration.warnings(), *unusable, *self._builds.warnings, *held]
 
     async def _configure(self, apply: Call, new_config: Any) -> None:
         # An error leaves the digest unknown, and does not stop the configuration.

@@ -73,6 +73,19 @@ def test_pg8000_loses_no_hook_in_a_restart(farm, master):
         farm.wait(lambda one=revision: SUCCESS in farm.results(one), "it is built")
 
 
+def test_worker_that_logs_in_twice_during_a_restart_builds_afterwards(farm, master):
+    build(farm, "connected", 1)
+    farm.server.stop()
+    for _ in range(2):
+        master.forget_log()
+        master.stop_worker()
+        master.wait_log("Worker.detached")
+        master.start_worker()
+        master.wait_log("Got workerinfo")
+    farm.server.start()
+    build(farm, "reconnected", 1)
+
+
 def test_restored_dump_ends_the_master_and_later_changes_are_built(farm, master):
     farm.server.tool("pg_dump", "--format=custom", "--file=dump", farm.database)
     build(farm, "lost", LOST)

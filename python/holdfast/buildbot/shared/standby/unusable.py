@@ -1,0 +1,39 @@
+"""Names the workers that are connected, and that no builder has. Buildbot shows them as healthy."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Callable
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+LOGIN_S = 30.0
+"""How long a login may take on a busy master, in seconds."""
+NAMED_MAX = 10
+
+
+class Unusable:
+    """Watches the workers of one master."""
+
+    def __init__(self, master: BuildMaster, clock: Callable[[], float] = time.monotonic) -> None:
+        self._master = master
+        self._clock = clock
+        self._since: dict[Any, float] = {}
+        """By connection."""
+
+    def warnings(self) -> list[str]:
+        """Returns a sentence, if there are any. ``holdfast-site check`` looks for its beginning."""
+        now, master = self._clock(), self._master
+        found = [
+            one
+            for one in master.workers
+            if one.conn is not None
+            and not one.workerforbuilders
+            and master.botmaster.getBuildersForWorker(one.name)
+        ]
+        self._since = {one.conn: self._since.get(one.conn, now) for one in found}
+        names = sorted(one.name for one in found if now - self._since[one.conn] > LOGIN_S)
+        more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
+        listed = ", ".join(names[:NAMED_MAX]) + more
+        return [f"connected workers that no builder can use: {listed}"] if names else []
