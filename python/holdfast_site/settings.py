@@ -7,7 +7,7 @@ import difflib
 import ipaddress
 import re
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import TypeVar
 
@@ -15,6 +15,7 @@ from .errors import Mistake
 
 NODE_PORT, REPORT_PORT, PATRONI_PORT, PROXY_PORT = 7480, 8007, 8008, 8009
 INNER_PORTS = {"pb": 9990, "www": 8011}
+_PROTOCOLS = [*INNER_PORTS, "msgpack_experimental_v7"]
 _FIXED_PORTS = [5432, NODE_PORT, 7481, REPORT_PORT, PATRONI_PORT, PROXY_PORT, 9988]
 _DEFAULTS = {
     "router_id": "89",
@@ -59,6 +60,8 @@ class Settings:
     backups_kept: int
     workers_min: int
     idle_minutes_max: int
+    warnings: list[str] = field(default_factory=list, repr=False, compare=False)
+    """Not in the ``repr``, whose digest machines of different releases compare."""
 
     @property
     def inner_ports(self) -> dict[str, int]:
@@ -83,9 +86,36 @@ def parse(text: str, file: str) -> Settings:
     try:
         # configparser would add an indented line to the value above it.
         parser.read_file(map(str.strip, text.splitlines()), file)
-        return _settings({name: dict(parser[name]) for name in parser.sections()})
+        return _with_appended({name: dict(parser[name]) for name in parser.sections()})
     except (configparser.Error, ValueError) as error:
         raise Mistake(f"{file}: {error}", "correct the file, and run the command again") from None
+
+
+def _with_appended(sections: dict[str, dict[str, str]]) -> Settings:
+    """A line that is appended to the shipped file lands in ``[inner_ports]``.
+
+    0.5.0 took any number there. An error now would also end the site's daily backups.
+    """
+    inner, site = sections.get("inner_ports", {}), sections.get("site", {})
+    known = ["address", *_DEFAULTS]
+    appended = {key: inner.pop(key) for key in known if key in inner}
+    warnings = [
+        f"{key} in [inner_ports] is not a protocol of Buildbot{_near(key, known + _PROTOCOLS)}"
+        for key in inner
+        if key not in _PROTOCOLS
+    ]
+    site = {**{key: text for key, text in appended.items() if not text.isdecimal()}, **site}
+    for key, text in appended.items():
+        try:
+            if site.get(key, text) != text:
+                raise ValueError("[site] sets it too")
+            _settings({**sections, "site": {**site, key: text}})
+        except ValueError as error:
+            warnings.append(f"{key} in [inner_ports] is ignored: {error}")
+        else:
+            site[key] = text
+            warnings.append(f"{key} counts, but belongs in [site], above [inner_ports]")
+    return replace(_settings({**sections, "site": site}), warnings=warnings)
 
 
 def _settings(sections: dict[str, dict[str, str]]) -> Settings:
@@ -157,10 +187,11 @@ def _check_together(settings: Settings) -> None:
 def _refuse_unknown(kind: str, names: Iterable[str], known: Collection[str]) -> None:
     for name in names:
         if name not in known:
-            near = "".join(
-                f"; did you mean {one}?" for one in difflib.get_close_matches(name, known, 1)
-            )
-            raise ValueError(f"unknown {kind} {name!r}{near}")
+            raise ValueError(f"unknown {kind} {name!r}{_near(name, known)}")
+
+
+def _near(name: str, known: Collection[str]) -> str:
+    return "".join(f"; did you mean {one}?" for one in difflib.get_close_matches(name, known, 1))
 
 
 def _refuse_twice(kind: str, values: list[_T]) -> None:

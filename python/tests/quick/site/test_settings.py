@@ -7,10 +7,10 @@ import re
 
 import pytest
 
-from holdfast_site import directory
+from holdfast_site import directory, host
 from holdfast_site.errors import Mistake
 
-from .example import TEXT, site
+from .example import TEXT, edited, site
 
 
 def test_comments_show_the_defaults():
@@ -72,3 +72,36 @@ def test_wrong_value_is_named(values, said):
 def test_wrong_line_is_named(old, new, said):
     with pytest.raises(Mistake, match=re.escape(said)):
         site(TEXT.replace(old, new))
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *((key, 30) for key in ("router_id", "workers_port", "web_port")),
+        *((key, 30) for key in ("backups_kept", "workers_min", "idle_minutes_max")),
+        ("workers_min", 0),
+        ("backups", "/mnt/nas"),
+    ],
+)
+def test_appended_setting_counts_with_a_warning(key, value):
+    found = site(f"{TEXT}{key} = {value}\n").settings
+    assert found == site(**{key: value}).settings
+    assert found.warnings == [f"{key} counts, but belongs in [site], above [inner_ports]"]
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("backup_kept = 30", "not a protocol of Buildbot; did you mean backups_kept?"),
+        ("backups_kept = 30", "ignored: [site] sets it too"),
+        ("router_id = 300", "ignored: router_id = 300: expected a number from 1 to 255"),
+    ],
+)
+def test_appended_line_that_cannot_count_is_named_and_fails_no_backup(line, said):
+    found = site(f"{edited(backups_kept=9)}msgpack_experimental_v7 = 9987\n{line}\n").settings
+    assert (found.backups_kept, found.router_id) == (9, 89)
+    assert [one.partition("] is ")[2] for one in found.warnings] == [said]
+
+
+def test_digest_of_the_settings_is_that_of_0_5_0():
+    assert host.digest_of(repr(site().settings)).startswith("91b5636a81175bff")
