@@ -58,7 +58,7 @@ def taken(parent: Path, machine: str) -> dict[int, Path]:
 
 def is_begun(site: Site) -> bool:
     """Whether this machine has a backup, or is at work on one."""
-    is_at_work = host.attempt("systemctl", "is-active", UNIT).stdout.strip() == "activating"
+    is_at_work = host.state_of(UNIT) == "activating"
     return is_at_work or bool(taken(Path(site.settings.backups), site.name))
 
 

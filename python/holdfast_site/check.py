@@ -47,6 +47,8 @@ def check(site: Site, metrics: Path | None, wait_s: float) -> int:
     own = seen.reports[site.name]
     if own and own.has_address:
         print("It has the site's address, so running builds would start again.")
+    for note in verdict.notes(seen):
+        print(note)
     return 0
 
 

@@ -9,7 +9,7 @@ import os
 import signal
 from pathlib import Path
 
-from . import backup, check, directory, facts, founding, host, node, render, services, up
+from . import backup, check, directory, facts, founding, host, node, render, restart, services, up
 from .errors import Failure, Mistake
 
 _EXITS = "exit codes: 0 done, or yes; 1 failed, or no; 2 wrong arguments or settings; 9 refused"
@@ -38,11 +38,18 @@ def main() -> int:
 
 def _run(arguments: argparse.Namespace, path: Path) -> int:
     command = arguments.command
+    # The commands of the units would fill the journal.
+    is_silent = command in ("report", "finish") or getattr(arguments, "metrics", None)
+    if not is_silent and (path / "site.conf").exists():
+        for warning in directory.read_settings(path).warnings:
+            host.warn(f"{path / 'site.conf'}: {warning}")
     if command == "check":
         wait_s = check.WAIT_S if arguments.wait else 0
         return check.check(directory.load(path), arguments.metrics, wait_s)
     if command == "report":
         print(json.dumps(dataclasses.asdict(facts.own_report(directory.load(path)))))
+    elif command == "finish":
+        restart.finish(path)
     elif command == "files":
         _print_files(directory.load(path))
     elif command == "prometheus":
@@ -119,4 +126,5 @@ def _parser() -> argparse.ArgumentParser:
     command("files", "print this machine's files, without secrets, to deploy them in another way")
     command("prometheus", "print the jobs for Prometheus")
     command("report", "print what this machine tells the check of the others")
+    command("finish", "go on with a deploy that up has left pending; systemd runs this")
     return parser

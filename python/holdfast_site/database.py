@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
-import http.client
-import json
 import shutil
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-from . import host, master
+from . import host, master, patroni
 from .directory import Site
 from .errors import Failure, InTheWay, Mistake
-from .settings import PATRONI_PORT
 
 DATA = Path("/var/lib/postgresql/buildbot")
 _VERSIONS = Path("/usr/lib/postgresql")
+_DEBIANS = Path("/etc/postgresql")
 _START_S = 300
 _WITHOUT_REPLICA = "-c synchronous_commit=local"
 """While a site is founded, no replica exists that could confirm a commit."""
@@ -36,24 +33,12 @@ BuildmasterConfig = dict(
 """The least that Buildbot's tools accept. No master runs with it."""
 
 
-def patroni_status(address: str) -> dict[str, Any] | None:
-    """What a machine's Patroni says of itself, or ``None`` without an answer."""
-    wire = http.client.HTTPConnection(address, PATRONI_PORT, timeout=5)
-    with (
-        contextlib.suppress(OSError, http.client.HTTPException, ValueError),
-        contextlib.closing(wire),
-    ):
-        wire.request("GET", "/patroni")
-        return dict(json.load(wire.getresponse()))
-    return None
-
-
 def programs(site: Site) -> Path:
     """PostgreSQL's programs: of the version that has the data, or else the newest."""
     if version := host.read(DATA / "PG_VERSION"):
         return _VERSIONS / version.strip() / "bin"
     for address in site.settings.machines.values():
-        if number := (patroni_status(address) or {}).get("server_version"):
+        if number := (patroni.status(address) or {}).get("server_version"):
             path = _VERSIONS / str(number // 10000) / "bin"
             if not (path / "initdb").exists():
                 package = f"postgresql-{path.parent.name}"
@@ -65,7 +50,7 @@ def programs(site: Site) -> Path:
 
 def require_source(site: Site) -> None:
     """Fails on a machine without data and without a primary to copy. Patroni might found one."""
-    statuses = (patroni_status(one) or {} for one in site.settings.machines.values())
+    statuses = (patroni.status(one) or {} for one in site.settings.machines.values())
     if not (host.has_entries(DATA) or any(one.get("role") == "primary" for one in statuses)):
         raise Failure(
             "this machine has no database, and no other one is the primary",
@@ -76,7 +61,7 @@ def require_source(site: Site) -> None:
 def debian_servers() -> list[str]:
     """The units of Debian's own servers, which would take Patroni's port. Refuses if in use."""
     units = []
-    for path in Path("/etc/postgresql").glob("*/main"):
+    for path in _DEBIANS.glob("*/main"):
         unit = f"postgresql@{path.parent.name}-main"
         is_masked = host.attempt("systemctl", "is-enabled", unit).stdout.strip() == "masked"
         # An interrupted run may have masked it, and not yet stopped it.
@@ -97,6 +82,15 @@ def query(site: Site, statement: str) -> str:
     return host.run(*psql, given=statement, variables=_login(site), timeout_s=30).strip()
 
 
+def can_commit(site: Site) -> bool:
+    """Whether a master could start. The site's own primary needs a synchronous replica."""
+    if not site.settings.database:
+        statuses = (patroni.status(one) or {} for one in site.settings.machines.values())
+        streams = (stream for one in statuses for stream in one.get("replication", ()))
+        return any(one["sync_state"] == "sync" for one in streams)
+    return host.attempt("pg_isready", "--dbname", site.settings.database).returncode == 0
+
+
 def dump(site: Site, file: Path) -> None:
     """Writes a dump, and reads all of it back."""
     url = site.settings.database_url
@@ -107,7 +101,7 @@ def dump(site: Site, file: Path) -> None:
 def create(site: Site) -> None:
     """Waits for Patroni's new primary on this machine, and adds Buildbot's user and database."""
     deadline = time.monotonic() + _START_S
-    while not _is_new_primary(patroni_status("127.0.0.1") or {}):
+    while not _is_new_primary(patroni.status("127.0.0.1") or {}):
         if time.monotonic() > deadline:
             raise Failure(
                 f"PostgreSQL has not started in {_START_S} s", "see journalctl -u patroni"

@@ -1,23 +1,17 @@
-"""Gathers what ``check`` judges.
-
-Only a machine itself can see its units, its proxy's processes and its backups. So each one answers
-a connection to its port 8007 with a report. It reads nothing from the connection.
-"""
+"""Gathers what ``check`` judges."""
 
 from __future__ import annotations
 
-import contextlib
 import json
-import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from . import backup, database, host, node, proxy, services, up
+from . import backup, database, deploy, host, master, node, patroni, proxy, reports, services, up
 from .directory import Site
 from .errors import Failure
-from .settings import REPORT_PORT
-from .verdict import Facts, Queue, Report
+from .reports import Report
+from .verdict import Facts, Queue
 
 # A request counts only if a worker could take it. The newest builds are found by their index.
 _QUEUE = """
@@ -46,10 +40,15 @@ def own_report(site: Site) -> Report:
     own = services.of(site)
     units = [one.unit for one in own]
     disks = [one for one in (node.DATA, database.DATA) if one.exists()]
-    is_behind = any(one.is_behind for one in own) or bool(services.unwanted(site))
+    last, has_new_program = deploy.load(), up.has_new_program()
+    if has_new_program:
+        # A new package alone fails no check, or machines could not be upgraded in turn.
+        units = [one for one in units if one != services.FINISH]
+    compared = [one for one in own if not (one.unit == master.UNIT and last.waits)]
+    is_behind = not has_new_program and any(one.is_behind for one in compared)
     return Report(
         settings=host.digest_of(repr(settings)),
-        is_unfinished=up.UNFINISHED.exists() or is_behind,
+        is_unfinished=up.UNFINISHED.exists() or is_behind or bool(services.unwanted(site)),
         units_down=[one for one in units if not (host.is_active(one) and host.is_enabled(one))],
         has_address=bool(settings.address and str(settings.address.ip) in host.interfaces()),
         reached_masters=proxy.reached_masters("requests"),
@@ -58,6 +57,12 @@ def own_report(site: Site) -> Report:
         certificate_end=proxy.certificate_end(),
         backup_at=max(backup.taken(Path(settings.backups), site.name), default=None),
         disk_free=min(map(host.free_share, disks)),
+        has_new_program=has_new_program,
+        master_name=master.name(),
+        deployed=last.marks,
+        runs_old_files=last.is_newer_than(host.run_of(master.UNIT)),
+        deploy_waits=last.waits,
+        deploy_help=last.help,
     )
 
 
@@ -66,29 +71,17 @@ def gather(site: Site) -> Facts:
     machines = site.settings.machines
     with ThreadPoolExecutor(2 * len(machines) + 2) as pool:
         cluster, queue = pool.submit(node.status, site), pool.submit(_queue, site)
-        reports = pool.map(_report_of, machines.values())
-        servers = pool.map(
-            database.patroni_status, () if site.settings.database else machines.values()
-        )
+        answers = pool.map(reports.of, machines.values())
+        servers = pool.map(patroni.live_status, () if site.settings.database else machines.values())
+        stored = None if site.settings.database else patroni.configuration(site)
         return Facts(
             now=time.time(),
-            reports=dict(zip(machines, reports)),
+            reports=dict(zip(machines, answers)),
             cluster=cluster.result(),
             patroni=dict(zip(machines, servers)),
             queue=queue.result(),
+            limits_lag=patroni.limits_lag(stored or {}),
         )
-
-
-def _report_of(address: str) -> Report | None:
-    with (
-        contextlib.suppress(OSError, ValueError, KeyError),
-        socket.create_connection((address, REPORT_PORT), 5) as wire,
-    ):
-        wire.settimeout(30)
-        fields = json.loads(wire.makefile().read())
-        # A newer release may report more.
-        return Report(**{name: fields[name] for name in Report.__dataclass_fields__})
-    return None
 
 
 def _queue(site: Site) -> Queue | str:

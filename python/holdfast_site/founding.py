@@ -6,12 +6,22 @@ deletes the first one's data and begins anew.
 
 from __future__ import annotations
 
-import contextlib
 import shutil
-import socket
 from pathlib import Path
 
-from . import backup, database, directory, host, master, node, programs, services, up
+from . import (
+    backup,
+    database,
+    deploy,
+    directory,
+    host,
+    master,
+    node,
+    patroni,
+    programs,
+    services,
+    up,
+)
 from .directory import Site
 from .errors import InTheWay, Mistake
 from .settings import NODE_PORT
@@ -48,8 +58,8 @@ def restore(path: Path, source: Path, *, copies_database: bool) -> None:
     _begin(site, dump)
     host.say("Restore the cluster")
     node.restore(site, source / backup.CLUSTER)
-    patroni = node.for_all_nodes(site, site.secret("patroni.credential"))
-    host.write(site.secrets / "patroni.credential", patroni)
+    for_patroni = node.for_all_nodes(site, site.secret("patroni.credential"))
+    host.write(site.secrets / "patroni.credential", for_patroni)
     credential = (source / "site/secrets/ci.credential").read_text()
     _finish(site, node.for_all_nodes(site, credential), dump, [])
 
@@ -90,7 +100,7 @@ def _begin(site: Site, history: Path | None) -> None:
     if not site.has_master:
         raise Mistake(f"{site.name} has no master", f"run this on {site.settings.masters[0]}")
     for name, address in site.settings.machines.items():
-        if name != site.name and _has_node(address):
+        if name != site.name and host.reaches(address, NODE_PORT):
             what = f"a node runs on {name}, so the site exists"
             raise InTheWay(what, "copy the site's directory from there, and run holdfast-site up")
     programs.require_packages(site)
@@ -115,7 +125,7 @@ def _finish(site: Site, credential: str, history: Path | None, copy_options: lis
         text = credential if name == "ci.credential" else site.secret(name)
         services.install_secret(name, text, site)
     host.say("Check the master's configuration")
-    up.install_master(site)
+    deploy.install_files(site)
     if not site.settings.database:
         host.say("Create the database")
         _start_patroni(site)
@@ -134,12 +144,5 @@ def _start_patroni(site: Site) -> None:
     service.write()
     # A restored cluster has the keys of the lost database, for which Patroni would wait for ever.
     node.ask(site, "lock", "release", "--withheld", "--namespace", "patroni")
-    remove = ("/opt/patroni/bin/patronictl", "-c", "/etc/patroni", "remove", "buildbot")
-    host.run(*remove, given="buildbot\nYes I am aware\n")
+    host.run(*patroni.CONTROL, "remove", "buildbot", given="buildbot\nYes I am aware\n")
     service.apply()
-
-
-def _has_node(address: str) -> bool:
-    with contextlib.suppress(OSError), socket.create_connection((address, NODE_PORT), 3):
-        return True
-    return False

@@ -8,8 +8,10 @@ import hashlib
 import json
 import os
 import pwd
+import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -19,11 +21,18 @@ from .errors import Failure, InTheWay, Mistake
 
 STATE = Path("/var/lib/holdfast-site")
 """What ``up`` has applied on this machine, and which command is unfinished."""
+_LOCKS = Path("/run")
+_MOUNTS = Path("/proc/self/mountinfo")
 
 
 def say(line: str) -> None:
     """Tells of progress."""
     print(line, file=sys.stderr, flush=True)
+
+
+def warn(line: str) -> None:
+    """Tells of something that does not stop the command."""
+    say(f"warning: {line}")
 
 
 def attempt(
@@ -130,7 +139,16 @@ def has_entries(directory: Path) -> bool:
 def empty(directory: Path) -> None:
     """Deletes what is in a directory, which may be a mount point."""
     if directory.is_dir():
+        if inner := sorted(one for one in mounts() if directory.resolve() in one.parents):
+            raise InTheWay(f"{directory} must be emptied, but {inner[0]} is mounted", "unmount it")
         run("find", "-H", directory, "-mindepth", "1", "-delete")
+
+
+def mounts() -> set[Path]:
+    """All mount points. Unlike a comparison of devices, this finds bind mounts too."""
+    places = (line.split(b" ")[4] for line in _MOUNTS.read_bytes().split(b"\n") if line)
+    plain = (re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), one) for one in places)
+    return {Path(os.fsdecode(one)) for one in plain}
 
 
 def free_share(path: Path) -> float:
@@ -139,9 +157,26 @@ def free_share(path: Path) -> float:
     return usage.free / (usage.used + usage.free)
 
 
+def state_of(unit: str) -> str:
+    """A unit's state, in systemd's words."""
+    return attempt("systemctl", "is-active", unit).stdout.strip()
+
+
 def is_active(unit: str) -> bool:
     """Whether a unit runs."""
     return attempt("systemctl", "is-active", unit).returncode == 0
+
+
+def is_off(unit: str) -> bool:
+    """Whether a unit neither runs, stops, nor is about to start again."""
+    return state_of(unit) in ("inactive", "failed")
+
+
+def run_of(unit: str) -> str:
+    """The id of a service's present start; empty while it has no process."""
+    lines = run("systemctl", "show", "--property=MainPID,InvocationID", unit).splitlines()
+    shown = dict(line.split("=", 1) for line in lines)
+    return "" if shown["MainPID"] == "0" else shown["InvocationID"]
 
 
 def is_enabled(unit: str) -> bool:
@@ -161,10 +196,34 @@ def interfaces() -> dict[str, str]:
     return {one["local"]: link["ifname"] for link in links for one in link["addr_info"]}
 
 
+def listening() -> set[int]:
+    """This machine's open TCP ports."""
+    return {int(line.split()[3].rpartition(":")[2]) for line in run("ss", "-Hltn").splitlines()}
+
+
+def reaches(address: str, port: int) -> bool:
+    """Whether a port of another machine is open."""
+    with contextlib.suppress(OSError), socket.create_connection((address, port), 3):
+        return True
+    return False
+
+
+@contextlib.contextmanager
+def in_turn(name: str) -> Iterator[None]:
+    """Waits until no other process is in a block with the same name."""
+    with open(_LOCKS / f"holdfast-site-{name}.lock", "w") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            say(f"Waiting for another holdfast-site, which works on the {name}")
+            fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
 @contextlib.contextmanager
 def alone(name: str) -> Iterator[None]:
     """Refuses to run beside another command with the same name."""
-    with open(f"/run/holdfast-site-{name}.lock", "w") as file:
+    with open(_LOCKS / f"holdfast-site-{name}.lock", "w") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

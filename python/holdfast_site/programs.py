@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,6 +14,8 @@ from .directory import Site
 from .errors import Mistake
 
 _PYTHON = "python{}.{}".format(*sys.version_info)
+_OPT = Path("/opt")
+_POSTGRESQL = Path("/usr/lib/postgresql")
 
 
 @dataclass(frozen=True)
@@ -33,13 +36,13 @@ class Environment:
         if self._exists:
             self._pip("--dry-run")
 
-    def install(self) -> None:
+    def install(self, variables: Mapping[str, str] | None = None) -> None:
         """Makes or upgrades it. Packages that meet the requirements stay as they are."""
         self._stamp.unlink(missing_ok=True)
         path = self._stamp.parent
         if not self._exists:
             host.run(sys.executable, "-m", "venv", "--clear", path)
-        self._pip()
+        self._pip(variables=variables)
         # pip keeps an installed wheel of the same version.
         host.run(*self._installing, "--force-reinstall", "--no-deps")
         if self.name == "patroni":
@@ -47,9 +50,9 @@ class Environment:
         host.run("sync", "--file-system", path)
         host.write(self._stamp, self._digest)
 
-    def _pip(self, *options: str) -> None:
+    def _pip(self, *options: str, variables: Mapping[str, str] | None = None) -> None:
         command = (*self._installing, *options, "-r", "/dev/stdin")
-        host.run(*command, given=self.requirements, cwd=self.wheel.parent)
+        host.run(*command, given=self.requirements, variables=variables, cwd=self.wheel.parent)
 
     @property
     def _installing(self) -> tuple[str | Path, ...]:
@@ -66,7 +69,7 @@ class Environment:
 
     @property
     def _stamp(self) -> Path:
-        return Path("/opt", self.name, "holdfast-site.installed")
+        return _OPT / self.name / "holdfast-site.installed"
 
     @property
     def _digest(self) -> str:
@@ -80,16 +83,20 @@ def environments(site: Site) -> list[Environment]:
         patroni = "patroni[psycopg2-binary]==4.*\n"
         needed.append(Environment("patroni", _wheel(site), patroni))
     if site.has_master:
-        own = host.read(site.path / "requirements.txt") or ""
-        buildbot = f"buildbot[bundle]==4.3.*\npsycopg2-binary\n{own}"
-        needed.append(Environment("buildbot", _wheel(site), buildbot))
+        needed.append(buildbot(site))
     return needed
+
+
+def buildbot(site: Site) -> Environment:
+    """The master's environment."""
+    own = host.read(site.path / "requirements.txt") or ""
+    return Environment("buildbot", _wheel(site), f"buildbot[bundle]==4.3.*\npsycopg2-binary\n{own}")
 
 
 def require_packages(site: Site) -> None:
     """Names all missing Debian packages at once."""
     has_proxy, has_address = site.has_master, site.has_master and site.settings.address
-    has_server = any(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    has_server = any(_POSTGRESQL.glob("*/bin/initdb"))
     lacks = {
         "curl": has_address and not shutil.which("curl"),
         "haproxy": has_proxy and not shutil.which("haproxy"),

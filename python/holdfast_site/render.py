@@ -6,6 +6,7 @@ are no templates: each function replaces the values that differ, and fails if on
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,6 +17,8 @@ from .settings import NODE_PORT, PROXY_PORT, Settings
 HEAD = "# Written by holdfast-site up, which undoes changes to this file.\n"
 CERTIFICATE = Path("/etc/haproxy/site.pem")
 PROXY_SOCKET = "/run/haproxy-site.sock"
+_WATCHDOG_S_MAX = 24 * 86400
+"""HAProxy takes times of up to 24.8 days."""
 _HOSTS_MARK = "# holdfast-site"
 _ALIVE = f"""
 # Tells keepalived, or a load balancer, that this proxy works.
@@ -48,14 +51,17 @@ def node(site: Site, join: list[str]) -> str:
     return f'seed = "/etc/holdfast/seed"\njoin = [{names}]\nadvertise_client = "{own}"\n'
 
 
-def proxy(settings: Settings, extra: str) -> str:
+def proxy(settings: Settings, extra: str, watchdog_s: float | None = None) -> str:
     """``haproxy.cfg``, with each line of the master ``a`` once for each master."""
     tls = f" ssl crt {CERTIFICATE}"
     workers = f"bind :{settings.workers_port}{tls if settings.workers_tls else ''}"
     web = f"bind :{settings.web_port}{f'{tls} alpn http/1.1' if settings.certificate else ''}"
     group = "    group haproxy\n"
     socket = f"{group}    stats socket {PROXY_SOCKET} mode 600 level admin\n"
-    text = _shipped("haproxy.cfg", {"bind :9989": workers, "bind :8010": web, group: socket})
+    values = {"bind :9989": workers, "bind :8010": web, group: socket}
+    if watchdog_s is not None:
+        values[" tcp-ut 65s"] = _silence(watchdog_s)
+    text = _shipped("haproxy.cfg", values)
     lines = []
     for line in text.splitlines(keepends=True):
         if re.match(r"[^#]*\ba\b", line):
@@ -63,6 +69,12 @@ def proxy(settings: Settings, extra: str) -> str:
         elif not re.match(r"[^#]*\bb\b", line):
             lines.append(line)
     return "".join(lines) + _ALIVE + (extra and f"\n{extra}")
+
+
+def _silence(watchdog_s: float) -> str:
+    """The proxy must not cut the workers off a busy master before its watchdog would."""
+    has_limit = 0 < watchdog_s <= _WATCHDOG_S_MAX
+    return f" tcp-ut {max(math.ceil(watchdog_s), 60) + 5}s" if has_limit else ""
 
 
 def _for_master(line: str, settings: Settings, name: str) -> str:

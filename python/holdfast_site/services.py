@@ -10,13 +10,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import database, host, master, proxy, render
+from . import database, host, master, node, proxy, render
 from .directory import Site
 from .errors import InTheWay
+from .patroni import DIRECTORY as _PATRONI
 
+FINISH = "holdfast-site-finish.path"
 _UNITS = Path("/etc/systemd/system")
+_KEEPALIVED = Path("/etc/keepalived/keepalived.conf")
 _OPTIONAL = (
-    *(master.UNIT, "keepalived", "haproxy"),
+    *(FINISH, master.UNIT, "keepalived", "haproxy"),
     *("holdfast-site-check.timer", "holdfast-site-backup.timer"),
 )
 """In the order of their stop. Patroni is not among them, because it has data."""
@@ -56,10 +59,14 @@ class Service:
         return host.read(self._stamp) not in (self._digest, None)
 
     @property
+    def is_written(self) -> bool:
+        """Whether the files are in place, and the unit has been told."""
+        return all(one.is_current for one in self.files) and self.is_loaded
+
+    @property
     def is_current(self) -> bool:
         """Whether ``apply`` has nothing to do."""
-        is_written = all(one.is_current for one in self.files) and self.is_loaded
-        return is_written and host.is_active(self.unit) and host.is_enabled(self.unit)
+        return self.is_written and host.is_active(self.unit) and host.is_enabled(self.unit)
 
     def write(self) -> None:
         """Writes the files that differ."""
@@ -71,12 +78,23 @@ class Service:
         for file in changed:
             _install(file)
 
+    def install(self) -> None:
+        """Writes the files for the unit's next start."""
+        self.write()
+        if not self.is_loaded:
+            host.run("systemctl", "daemon-reload")
+            host.write(self._stamp, self._digest)
+
+    def enable(self) -> None:
+        """Lets the unit start with the machine."""
+        host.run("systemctl", "enable", self.unit)
+
     def apply(self) -> None:
         """Writes the files, and starts the unit or has it load them."""
         self.write()
         if not self.is_loaded:
             host.run("systemctl", "daemon-reload")
-        host.run("systemctl", "enable", self.unit)
+        self.enable()
         if not host.is_active(self.unit):
             host.run("systemctl", "start", self.unit)
         elif not self.is_loaded:
@@ -111,8 +129,7 @@ def of(site: Site) -> list[Service]:
         services.append(haproxy(site))
         if site.settings.address:
             services.append(keepalived(site))
-        files = (master_lines(site), _unit("buildbot@.service", site))
-        services.append(Service(master.UNIT, "restart", files))
+        services += [_own("finish.path", "finish.service", site), buildbot(site)]
         services += [_own(f"{name}.timer", f"{name}.service", site) for name in ("check", "backup")]
     return [*services, _own("report.socket", "report@.service", site)]
 
@@ -126,22 +143,28 @@ def unwanted(site: Site) -> list[Service]:
 
 def patroni(site: Site) -> Service:
     """PostgreSQL under Patroni."""
-    file = File(Path("/etc/patroni/patroni.yml"), render.patroni(site, database.programs(site)))
+    file = File(_PATRONI / "patroni.yml", render.patroni(site, database.programs(site)))
     return Service("patroni", "reload", (file, _unit("patroni.service", site)))
 
 
 def haproxy(site: Site) -> Service:
     """The proxy. A reload cuts no worker."""
-    text = render.proxy(site.settings, host.read(site.path / "haproxy.extra.cfg") or "")
+    extra = host.read(site.path / "haproxy.extra.cfg") or ""
+    text = render.proxy(site.settings, extra, master.watchdog_s())
     return Service("haproxy", "reload", (File(proxy.FILE, text),), proxy.check)
 
 
 def keepalived(site: Site) -> Service:
     """The holder of the site's address."""
-    file = File(Path("/etc/keepalived/keepalived.conf"), render.keepalived(site))
+    file = File(_KEEPALIVED, render.keepalived(site))
     drop_in = render.unit("keepalived-restart.conf", site)
     files = (file, File(_UNITS / "keepalived.service.d/restart.conf", drop_in))
     return Service("keepalived", "reload", files)
+
+
+def buildbot(site: Site) -> Service:
+    """The master. :mod:`.deploy` installs it, and :mod:`.restart` starts it."""
+    return Service(master.UNIT, "restart", (master_lines(site), _unit("buildbot@.service", site)))
 
 
 def master_lines(site: Site) -> File:
@@ -152,11 +175,11 @@ def master_lines(site: Site) -> File:
 def secrets(site: Site) -> dict[str, tuple[str, Path]]:
     """The owner and the place of each of the site's secrets on this machine."""
     places = {
-        name: ("holdfast", Path("/etc/holdfast", name)) for name in ("seed", "admin.credential")
+        name: ("holdfast", node.SETTINGS.with_name(name)) for name in ("seed", "admin.credential")
     }
     if not site.settings.database:
         for name in ("passwords.yml", "patroni.credential"):
-            places[name] = ("postgres", Path("/etc/patroni", name))
+            places[name] = ("postgres", _PATRONI / name)
     if site.has_master:
         places["pgpass"] = ("buildbot", master.PGPASS)
         places["ci.credential"] = ("buildbot", master.DIRECTORY / "ci.credential")

@@ -9,16 +9,32 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from . import backup, database, directory, host, master, node, programs, proxy, render, services
+from . import (
+    backup,
+    database,
+    deploy,
+    directory,
+    host,
+    installation,
+    master,
+    node,
+    patroni,
+    programs,
+    proxy,
+    render,
+    restart,
+    services,
+)
 from .directory import Site
-from .errors import Failure, InTheWay
+from .errors import InTheWay
 from .services import File, Service
 
 UNFINISHED = host.STATE / "up.unfinished"
 FOUNDING = host.STATE / "founding"
 """Exists while this machine's data is from a ``found`` or ``restore`` and has never served."""
 _HOSTS = Path("/etc/hosts")
-_DRAINS = ", which first finishes its builds"
+_PROGRAM = host.STATE / "program"
+"""The digest of the shipped files at the last ``up``."""
 
 
 @dataclass(frozen=True)
@@ -42,30 +58,13 @@ class Options:
 
 def up(site: Site, options: Options) -> None:
     """Runs the command."""
-    programs.require_packages(site)
-    steps = [*preparation(site), *(_operation(site, options) if site.is_founded else ())]
-    if options.dry_run:
-        print("\n".join(map(_describe, steps)) or "Nothing to change.")
-        return
-    if not options.cut_builds and (cutting := [one.what for one in steps if one.cuts_builds]):
-        what = f"this would cut running builds: {'; '.join(cutting)}"
-        raise InTheWay(what, "at a quiet moment, run holdfast-site up --cut-builds")
-    if not site.is_founded:
-        perform(steps)
-        host.say("The programs are ready. The site is not founded, so nothing was started.")
-        host.say("Next: run holdfast-site found on one machine, and copy its directory here.")
-        return
-    directory.protect_secrets(site)
-    if steps:
-        host.write(UNFINISHED, "")
-    perform(steps)
-    UNFINISHED.unlink(missing_ok=True)
-    print(f"Changed {site.name} in {len(steps)} steps." if steps else "Nothing to change.")
-    if site.has_master and proxy.stranded_workers(site.settings):
-        host.say("An old proxy process still holds workers, and checks no master.")
-        host.say("At a quiet moment, run holdfast-site up --cut-builds.")
-    elif steps:
-        host.say("Next, when all machines are up: holdfast-site check --wait")
+    with host.in_turn("deploy"):
+        _up(site, options)
+
+
+def has_new_program() -> bool:
+    """Whether another release has run the last ``up``, so that all files may differ."""
+    return host.read(_PROGRAM) != _program()
 
 
 def perform(steps: list[Step]) -> None:
@@ -88,23 +87,68 @@ def preparation(site: Site) -> Iterator[Step]:
     if site.has_master and not master.DIRECTORY.exists():
         yield Step(f"Create the user buildbot and {master.DIRECTORY}", master.make_home)
     for one in _outdated(site):
-        # A master imports files late. Patroni runs on, because its stop would move the primary.
-        if one.name == "buildbot" and host.is_active(master.UNIT):
+        # The master's packages wait for its stop. Patroni runs on, or the primary would move.
+        if one.name != "buildbot" or host.is_off(master.UNIT):
+            yield Step(f"Install /opt/{one.name}", one.install)
+        elif deploy.is_due(site):
             yield Step(f"Check that the packages for /opt/{one.name} can be had", one.try_out)
-            yield Step(f"Stop {master.UNIT}{_DRAINS}", partial(host.stop, master.UNIT))
-        yield Step(f"Install /opt/{one.name}", one.install)
 
 
-def install_master(site: Site) -> None:
-    """Installs the master's directory. Its check needs Holdfast's lines."""
-    lines = services.master_lines(site)
-    before = host.read(lines.path)
-    host.write(lines.path, lines.text, mode=0o644)
-    try:
-        master.install(site)
-    except Failure:
-        host.write(lines.path, before or lines.text, mode=0o644)
-        raise
+def _up(site: Site, options: Options) -> None:
+    programs.require_packages(site)
+    steps = [*preparation(site), *(_operation(site, options) if site.is_founded else ())]
+    if options.dry_run:
+        last = deploy.load()
+        otherwise = _pending(last.waits, last.help) if last.is_pending else "Nothing to change."
+        print("\n".join(map(_describe, steps)) or otherwise)
+        return
+    if not options.cut_builds and (cutting := [one.what for one in steps if one.cuts_builds]):
+        what = f"this would cut running builds: {'; '.join(cutting)}"
+        raise InTheWay(what, "at a quiet moment, run holdfast-site up --cut-builds")
+    if not site.is_founded:
+        perform(steps)
+        host.say("The programs are ready. The site is not founded, so nothing was started.")
+        host.say("Next: run holdfast-site found on one machine, and copy its directory here.")
+        return
+    directory.protect_secrets(site)
+    _change(site, steps)
+    if site.has_master and proxy.stranded_workers(site.settings):
+        host.say("An old proxy process still holds workers, and checks no master.")
+        host.say("At a quiet moment, run holdfast-site up --cut-builds.")
+    elif steps:
+        host.say("Next, when all machines are up: holdfast-site check --wait")
+
+
+def _change(site: Site, steps: list[Step]) -> None:
+    # Scripts that upgrade one machine after the other rely on this wait.
+    is_upgrade = site.has_master and not (
+        programs.buildbot(site).is_current and services.buildbot(site).is_written
+    )
+    if steps:
+        host.write(UNFINISHED, "")
+    perform(steps)
+    if has_new_program():
+        host.write(_PROGRAM, _program())
+    UNFINISHED.unlink(missing_ok=True)
+    was_pending = deploy.load().is_pending
+    wait = restart.follow(site, waits_for_builds=is_upgrade)
+    if steps:
+        print(f"Changed {site.name} in {len(steps)} steps.")
+    if wait:
+        print(_pending(wait.what, wait.help))
+    elif was_pending and host.is_active(master.UNIT):
+        print("The master is ready, and runs the installed files.")
+    elif not steps:
+        print("Nothing to change.")
+
+
+def _pending(what: str, advice: str) -> str:
+    return f"Pending: the master follows by itself; {what}.\n   help: {advice}"
+
+
+def _program() -> str:
+    files = [directory.SHIPPED / "haproxy.cfg", *sorted(directory.SHIPPED.glob("site/*"))]
+    return host.digest_of(*map(host.digest, files))
 
 
 def _operation(site: Site, options: Options) -> Iterator[Step]:
@@ -135,16 +179,27 @@ def _operation(site: Site, options: Options) -> Iterator[Step]:
 
 def _services(site: Site) -> Iterator[Step]:
     for service in services.of(site):
-        is_master = service.unit == master.UNIT
-        is_stopped = is_master and any(one.name == "buildbot" for one in _outdated(site))
-        is_due = is_stopped or not service.is_current
-        if is_master and (paths := master.changes(site)):
-            names = ", ".join(paths) if len(paths) <= 3 else f"{len(paths)} files"
-            yield Step(f"Update {names} in {master.DIRECTORY}", partial(install_master, site))
-        elif is_master and is_due:
-            yield Step("Check the master's configuration", partial(install_master, site))
-        if is_due:
-            yield _applying(service, site, is_stopped=is_stopped)
+        if service.unit == master.UNIT:
+            yield from _deploying(site, service)
+        elif not service.is_current:
+            yield _applying(service, site)
+    if not site.settings.database:
+        settings = patroni.configuration(site)
+        if settings is None or patroni.limits_lag(settings):
+            lift = partial(patroni.lift_lag_limit, site)
+            yield Step(f"Give Patroni's settings in the cluster a {patroni.LAG}", lift)
+
+
+def _deploying(site: Site, service: Service) -> Iterator[Step]:
+    paths = list(installation.changes(site))
+    if deploy.is_due(site):
+        what = installation.listed(paths) or "the configuration"
+        request = partial(deploy.request, site)
+        yield Step(
+            f"Deploy {what} in {master.DIRECTORY}, for a new process", request, service.files
+        )
+    if not host.is_enabled(master.UNIT):
+        yield Step(f"Enable {master.UNIT}", service.enable)
 
 
 def _last_steps(site: Site, options: Options) -> Iterator[Step]:
@@ -168,18 +223,17 @@ def _joining(site: Site, options: Options) -> Step:
     return Step(what, partial(node.join, site, dead))
 
 
-def _applying(service: Service, site: Site, *, is_stopped: bool) -> Step:
-    if is_stopped or not host.is_active(service.unit):
+def _applying(service: Service, site: Site) -> Step:
+    if not host.is_active(service.unit):
         return Step(f"Start {service.unit}", service.apply, service.files)
-    if service.is_loaded and all(one.is_current for one in service.files):
+    if service.is_written:
         return Step(f"Enable {service.unit}", service.apply)
     cuts_builds = False
     if service.unit == "keepalived" and proxy.workers(site.settings.workers_port):
         # With another address, interface or id, it gives the address up.
         file = service.files[0]
         cuts_builds = _words(host.read(file.path) or "") != _words(file.text)
-    note = _DRAINS if service.unit == master.UNIT else ""
-    what = f"{service.verb.capitalize()} {service.unit}{note}"
+    what = f"{service.verb.capitalize()} {service.unit}"
     return Step(what, service.apply, service.files, cuts_builds)
 
 

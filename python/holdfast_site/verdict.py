@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from .reports import Report
 from .settings import REPORT_PORT, Settings
 
 CHECKS = (
@@ -18,25 +20,10 @@ BACKUP_AGE_S_MAX = 26 * 3600
 CERTIFICATE_LEFT_S_MIN = 7 * 86400
 DISK_FREE_MIN = 0.1
 _UP = "run holdfast-site up there"
+_PATRONICTL = "/opt/patroni/bin/patronictl -c /etc/patroni"
+_UNUSABLE = "connected workers that no builder can use"
+"""The beginning of a sentence in a master's status."""
 _CHECK_OF_UNIT = {"keepalived": "address", "haproxy": "proxy", "buildbot@master": "master"}
-
-
-@dataclass(frozen=True)
-class Report:
-    """What a machine says of itself. Times are Unix seconds."""
-
-    settings: str
-    """A digest."""
-    is_unfinished: bool
-    units_down: list[str]
-    has_address: bool
-    reached_masters: list[str]
-    open_masters: list[str]
-    """Those whose port for workers answers this machine's proxy."""
-    stranded_workers: bool
-    certificate_end: int | None
-    backup_at: int | None
-    disk_free: float
 
 
 @dataclass(frozen=True)
@@ -59,6 +46,7 @@ class Facts:
     patroni: dict[str, dict[str, Any] | None]
     queue: Queue | str
     """Or why the database gave no answer."""
+    limits_lag: bool = False
 
 
 @dataclass(frozen=True)
@@ -75,9 +63,22 @@ def problems(settings: Settings, facts: Facts) -> list[Problem]:
     reports = {name: one for name, one in facts.reports.items() if one}
     found = [*_machines(facts), *_cluster(facts.cluster), *_queue(settings, facts)]
     found += [*_proxies(settings, reports, facts.now), *_backups(reports, facts.now)]
+    found += _deploys(reports)
     if not settings.database:
-        found += _replication(facts.patroni)
+        found += [*_patronis(facts), *_replication(facts.patroni)]
     return sorted(found, key=lambda one: CHECKS.index(one.check))
+
+
+def notes(facts: Facts) -> Iterator[str]:
+    """What is left to do, although any machine may fail."""
+    reports = {name: one for name, one in facts.reports.items() if one}
+    if new := [name for name, one in reports.items() if one.has_new_program]:
+        yield f"The new release is not yet applied on {', '.join(new)}: {_UP}."
+    marks = {name: set(one.deployed) for name, one in reports.items() if one.deployed}
+    for first, second in itertools.combinations(marks, 2):
+        if not marks[first] & marks[second]:
+            yield f"The masters on {first} and {second} run different files: copy them, and {_UP}."
+            break
 
 
 def metrics(found: list[Problem], now: float) -> str:
@@ -120,15 +121,46 @@ def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
             for one in site["warnings"]:
                 what = " ".join([f"holdfast status warns of {one['check']}", *one["names"]])
                 yield Problem("master", what, one["help"])
+        for master in status["buildbot"]["masters"]:
+            for line in master["held"]:
+                if line.startswith(_UNUSABLE):
+                    advice = "see its twistd.log, and restart those workers"
+                    yield Problem("master", f"{master['master']} has {line}", advice)
+
+
+def _deploys(reports: dict[str, Report]) -> Iterator[Problem]:
+    for name, one in reports.items():
+        if one.deploy_waits:
+            old = "runs other files than those installed"
+            state = old if one.runs_old_files else "has not finished its deploy"
+            what = f"the master on {name} {state}; {one.deploy_waits}"
+            yield Problem("master", what, one.deploy_help)
+
+
+def _patronis(facts: Facts) -> Iterator[Problem]:
+    """PostgreSQL replicates without Patroni, but nobody would promote it."""
+    advice = "see journalctl -u patroni there"
+    for name, status in facts.patroni.items():
+        if status is None:
+            what = f"Patroni on {name} does not answer, or hangs"
+            yield Problem("database", what, f"{advice}, and restart it")
+        elif status.get("cluster_unlocked"):
+            yield Problem("database", f"Patroni on {name} sees no leader in Holdfast", advice)
+    if facts.limits_lag:
+        what = "Patroni would promote no replica after a large write"
+        yield Problem("database", what, "run holdfast-site up")
+
+
+def _may_be_promoted(status: dict[str, Any]) -> bool:
+    return bool(status.get("sync_standby")) and not status.get("tags", {}).get("nofailover")
 
 
 def _replication(servers: dict[str, dict[str, Any] | None]) -> Iterator[Problem]:
-    patronictl = "/opt/patroni/bin/patronictl -c /etc/patroni"
-    reinit = f"{patronictl} reinit buildbot"
+    reinit = f"{_PATRONICTL} reinit buildbot"
     primaries = {name: one for name, one in servers.items() if one and one.get("role") == "primary"}
     if len(primaries) != 1:
         yield Problem(
-            "database", f"{len(primaries)} machines are primary", f"run {patronictl} list"
+            "database", f"{len(primaries)} machines are primary", f"run {_PATRONICTL} list"
         )
         return
     [(primary, status)] = primaries.items()
@@ -137,10 +169,15 @@ def _replication(servers: dict[str, dict[str, Any] | None]) -> Iterator[Problem]
         if name != primary and name not in [one["application_name"] for one in streams]:
             advice = f"see journalctl -u patroni there; if it cannot catch up, run {reinit} {name}"
             yield Problem("database", f"the replica on {name} does not follow the primary", advice)
-    if streams and not any(one["sync_state"] == "sync" for one in streams):
-        yield Problem("database", "no replica is synchronous", f"run {patronictl} list")
+    heirs = [servers.get(one["application_name"]) for one in streams if one["sync_state"] == "sync"]
+    if not any(one and _may_be_promoted(one) for one in heirs):
+        yield Problem(
+            "database",
+            "no replica is synchronous and ready to be promoted",
+            f"run {_PATRONICTL} list",
+        )
     if status.get("pause"):
-        yield Problem("database", "Patroni is paused", f"run {patronictl} resume")
+        yield Problem("database", "Patroni is paused", f"run {_PATRONICTL} resume")
 
 
 def _proxies(settings: Settings, reports: dict[str, Report], now: float) -> Iterator[Problem]:

@@ -43,6 +43,9 @@ bootstrap:
     # quorum: after a power cut of all machines, it has promoted a replica that was behind.
     synchronous_mode: true
     synchronous_mode_strict: true
+    # That replica has every confirmed commit. The lag also counts log that was never confirmed, so
+    # with the default of 1 MiB, nobody follows a primary that dies during a large write.
+    maximum_lag_on_failover: 1000000000000000
     # While Holdfast is away, the primary stays as long as it reaches both replicas.
     failsafe_mode: true
     postgresql:

@@ -1,1 +1,1 @@
-"""holdfast-site without machines: its settings, its files and the verdicts of its check."""
+"""holdfast-site without real machines: its settings, files, commands and verdicts."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast_site import master, render
+from holdfast_site import installation, master, render
 from holdfast_site.directory import SHIPPED
 from holdfast_site.errors import Mistake
 
@@ -76,7 +76,7 @@ def test_hosts_keeps_other_lines_and_drops_an_old_address():
 
 def test_old_master_is_adapted_once_and_never_through_a_link(tmp_path, monkeypatch):
     monkeypatch.setattr(master, "DIRECTORY", tmp_path / "live")
-    monkeypatch.setattr(master, "_INSTALLED", tmp_path / "installed")
+    monkeypatch.setattr(installation, "_RECORD", tmp_path / "installed")
     own, source = site(path=tmp_path), tmp_path / "master"
     source.mkdir()
     (source / "buildbot.tac").write_text("basedir = '/srv/master'\nconfigfile = 'own.cfg'\n")
@@ -86,16 +86,21 @@ def test_old_master_is_adapted_once_and_never_through_a_link(tmp_path, monkeypat
         master.adapt(own)
     (tmp_path / "old.cfg").replace(source / "own.cfg")
     with pytest.raises(Mistake, match="does not end with Holdfast's lines"):
-        master.changes(own)
+        installation.changes(own)
     for _ in range(2):
         master.adapt(own)
     assert (source / "buildbot.tac").read_text().startswith("basedir = '.'\n")
     assert (source / "own.cfg").read_text().count("exec(") == 1
-    assert "own.cfg" in master.changes(own)
+    assert "own.cfg" in installation.changes(own)
 
 
 def test_files_of_one_master_are_not_copied(tmp_path):
     for name in ("twistd.log.1", "state.sqlite", "lib/twistd.log", "lib/__pycache__/x", "a.cfg"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
-    assert set(master.contents(tmp_path)) == {"a.cfg", "lib", "lib/twistd.log"}
+    assert set(installation.contents(tmp_path)) == {"a.cfg", "lib", "lib/twistd.log"}
+
+
+@pytest.mark.parametrize("name", ["buildbot@.service", "holdfast-site-backup.service"])
+def test_unit_runs_only_while_network_file_systems_are_mounted(name):
+    assert re.search(r"(?m)^After=.* remote-fs\.target", render.unit(name, site()))

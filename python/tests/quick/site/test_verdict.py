@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import pytest
 
-from holdfast_site import check, verdict
+from holdfast_site import check, patroni, reports, verdict
 from holdfast_site.directory import SHIPPED
-from holdfast_site.verdict import Facts, Queue, Report
+from holdfast_site.reports import Report
+from holdfast_site.verdict import Facts, Queue
 
 from .example import site
 
@@ -18,7 +20,9 @@ NAMES = ["ci-1", "ci-2", "ci-3"]
 REPORT = Report("same", False, [], False, NAMES, ["ci-1"], False, NOW + WEEK, NOW - 26 * HOUR, 0.1)
 """Each value is at its limit."""
 QUEUE = Queue(workers=1, running=0, waiting_since=NOW - HOUR, last_build_at=NOW - 600)
-CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [{"warnings": []}]}}
+CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [], "masters": []}}
+UNUSABLE = {"master": "a", "held": ["connected workers that no builder can use: w2", "x waits"]}
+REPLICA, HEIR = {"role": "replica"}, {"role": "replica", "sync_standby": True}
 DIFFERS = {"check": "configuration-differs", "names": ["ci-2"], "help": "reconfigure"}
 
 
@@ -30,12 +34,12 @@ def primary(*streams, **more):
 SYNC, ASYNC = ("ci-2", "streaming", "sync"), ("ci-3", "streaming", "async")
 
 
-def facts(*, last=(), each=(), queue=(), first=None, **more):
-    """A whole site, with changes to its last report, to all, to the queue, or to ci-1's Patroni."""
+def facts(*, last=(), each=(), queue=(), first=None, second=HEIR, third=REPLICA, **more):
+    """A whole site, with changes to its last report, to all, to the queue, or to a Patroni."""
     report = replace(REPORT, **dict(each))
     reports = [replace(report, has_address=True), report]
     reports.append(None if last is None else replace(report, **dict(last)))
-    patroni = [first or primary(SYNC, ASYNC), {"role": "replica"}, {"role": "replica"}]
+    patroni = [first or primary(SYNC, ASYNC), second, third]
     queue = queue if isinstance(queue, str) else replace(QUEUE, **dict(queue))
     whole = Facts(NOW, dict(zip(NAMES, reports)), CLUSTER, dict(zip(NAMES, patroni)), queue)
     return replace(whole, **more)
@@ -61,7 +65,9 @@ def facts(*, last=(), each=(), queue=(), first=None, **more):
         (facts(cluster=None), "cluster", "cannot lose a node"),
         (facts(cluster={**CLUSTER, "can_lose": 0, "buildbot": None}), "cluster", "cannot lose"),
         (
-            facts(cluster={**CLUSTER, "buildbot": {"sites": [{"warnings": [DIFFERS]}]}}),
+            facts(
+                cluster={**CLUSTER, "buildbot": {"sites": [{"warnings": [DIFFERS]}], "masters": []}}
+            ),
             "master",
             "differs ci-2",
         ),
@@ -70,6 +76,23 @@ def facts(*, last=(), each=(), queue=(), first=None, **more):
         (facts(first=primary(SYNC, ("ci-3", "catchup", "async"))), "database", "replica on ci-3"),
         (facts(first=primary(("ci-2", "streaming", "async"), ASYNC)), "database", "synchronous"),
         (facts(first=primary(SYNC, ASYNC, pause=True)), "database", "paused"),
+        (facts(third=None), "database", "Patroni on ci-3 does not answer"),
+        (facts(third={**REPLICA, "cluster_unlocked": True}), "database", "ci-3 sees no leader"),
+        (facts(second=REPLICA), "database", "synchronous"),
+        (facts(second=REPLICA, third=HEIR), "database", "synchronous"),
+        (facts(second={**HEIR, "tags": {"nofailover": True}}), "database", "synchronous"),
+        (facts(limits_lag=True), "database", "after a large write"),
+        (
+            facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [UNUSABLE]}}),
+            "master",
+            "can use: w2",
+        ),
+        (
+            facts(last={"runs_old_files": True, "deploy_waits": "why"}),
+            "master",
+            "ci-3 runs other files than those installed; why",
+        ),
+        (facts(last={"deploy_waits": "why"}), "master", "ci-3 has not finished its deploy; why"),
         (facts(queue="password refused"), "database", "password refused"),
         (facts(queue={"workers": 0}), "workers", "0 workers"),
         (facts(queue={"last_build_at": NOW - 601}), "builds", "for 10 min"),
@@ -123,3 +146,26 @@ def test_alerts_name_only_checks_that_exist_and_the_page_lists_them():
     page = (SHIPPED.parent / "operating/monitoring-buildbot.md").read_text()
     listed = re.findall(r"(?m)^\| `([A-Z][A-Za-z]+)` \|.*\| (\d+) (m|h)\w* \|$", page)
     assert listed == re.findall(r"(?s)alert: HoldfastSite(\w+).*?for: (\d+)(\w)", rules)
+
+
+def test_site_in_the_middle_of_a_deploy_in_turn_may_lose_a_machine_and_says_what_is_left():
+    seen = facts(each={"deployed": ["new"]}, last={"deployed": ["old"], "has_new_program": True})
+    assert not verdict.problems(site().settings, seen)
+    release, files = verdict.notes(seen)
+    assert "not yet applied on ci-3" in release
+    assert "ci-1 and ci-3 run different files" in files
+    assert not list(verdict.notes(facts(each={"deployed": ["new"]})))
+
+
+def test_reports_of_0_5_0_and_of_later_releases_are_understood():
+    of_0_5_0 = dict(list(asdict(REPORT).items())[:10])
+    assert reports.parse(json.dumps({**of_0_5_0, "later": 1})) == REPORT
+    assert [reports.parse(text) for text in ("", "{}", "7")] == [None] * 3
+
+
+def test_patroni_whose_main_loop_hangs_counts_as_silent(monkeypatch):
+    answers = {"/patroni": HEIR, "/liveness": {}}
+    monkeypatch.setattr(patroni, "ask", lambda _, path: answers.get(path))
+    assert patroni.live_status("10.0.0.2") == HEIR
+    del answers["/liveness"]
+    assert patroni.live_status("10.0.0.2") is None

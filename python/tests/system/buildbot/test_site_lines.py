@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
+import io
+import os
+import re
+
 import pytest
 from buildbot.config.errors import ConfigErrors
 from buildbot.plugins import schedulers, util, worker
 from buildbot.worker import docker
 
-from holdfast_site import render
+from holdfast_site import proxy, render
 from tests.quick.site import example
+from tests.quick.site.machine import Machine
 from tests.support.checkout import ROOT
 
 LINES = (ROOT / "docs/deploy/site/master.cfg").read_text()
@@ -19,7 +26,11 @@ def appended(pb=9989, www=8010, *, directory="master", edit=("", ""), **more):
     """Returns a site's dictionary after the lines. Its ``master.cfg`` has no variable ``c``."""
     c = {"protocols": {"pb": {"port": pb}, **more.pop("protocols", {})}, "www": {"port": www}}
     c["www"].update(auth=more.pop("auth", None))
-    names = {"BuildmasterConfig": {**c, **more}, "basedir": f"/srv/{directory}", "util": "own"}
+    names = {
+        "BuildmasterConfig": {**c, **more},
+        "basedir": os.path.join("/srv", directory),
+        "util": "own",
+    }
     exec(LINES.replace(*edit), names)
     assert names["util"] == "own"
     return names["BuildmasterConfig"]
@@ -83,3 +94,38 @@ def test_lines_of_holdfast_site_follow_its_settings():
     c = loaded(www=8020, database="postgresql://ci@db/ci")
     assert ports(c) == [9990, 8020]
     assert c["db"]["db_url"].startswith("postgresql+psycopg2://ci@db/ci?connect_timeout=2&")
+
+
+def test_settings_of_one_machine_count_except_those_of_its_cluster(tmp_path, monkeypatch, capsys):
+    """D18, from the lines to the warnings of ``up`` and the proxy's limit."""
+    machine, plugins = Machine(tmp_path, monkeypatch), []
+
+    def checkconfig():
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            plugins.extend(appended(directory=machine.live)["services"])
+        return output.getvalue()
+
+    machine.checkconfig = checkconfig
+    machine.found()
+    usual = plugins[-1].settings()
+    assert (usual.watchdog, usual.lease) == (60, 5)
+    ignored = ["endpoints", "credential", "namespace", "master_name"]
+    lines = ["resume = ['nightly']", "everywhere = ['own']", "watchdog = 300", "standby = True"]
+    machine.edit({"holdfast.cfg": "\n".join(lines + [f"{name} = 'x:1'" for name in ignored])})
+    machine.up()
+    assert plugins[-1].settings() == dataclasses.replace(usual, watchdog=300)
+    assert (plugins[-1].resumed_builders, plugins[-1].everywhere) == ({"nightly"}, {"own"})
+    assert re.findall(r"warning: (\w+) in holdfast.cfg", capsys.readouterr().err) == ignored
+    assert "tcp-ut 305s" in proxy.FILE.read_text()
+    (machine.path / "master/holdfast.cfg").unlink()
+    machine.up()
+    assert "tcp-ut 65s" in proxy.FILE.read_text()
+
+
+@pytest.mark.parametrize(
+    ("line", "said"), [("resum = []", "mean resume"), ("standby = False", "True")]
+)
+def test_wrong_setting_is_refused(tmp_path, line, said):
+    (tmp_path / "holdfast.cfg").write_text(line)
+    with pytest.raises(ConfigErrors, match=said):
+        appended(directory=tmp_path)
