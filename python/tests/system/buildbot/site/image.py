@@ -12,6 +12,8 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 from tests.support.checkout import ROOT, binary
 
@@ -20,7 +22,7 @@ _PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
 _REQUIREMENTS = ROOT / "python/requirements/buildbot.txt"
 _PACKAGES = (
     "systemd,systemd-sysv,dbus,iproute2,openssh-server,prometheus-node-exporter,"
-    "curl,haproxy,keepalived,postgresql,procps,python3-venv"
+    "curl,haproxy,keepalived,postgresql,procps,python3-venv,rsync"
 )
 _PROGRAMS = ["patroni[psycopg2-binary]==4.*", "buildbot[bundle]==4.3.*"]
 _PREPARE = f"""
@@ -41,8 +43,11 @@ python3 -m venv /opt/buildbot
 
 
 @contextlib.contextmanager
-def prepared(suite):
-    """Yields the image's directory. A second run waits, because an image in use must not change."""
+def prepared(suite, commit=None):
+    """Yields the image's directory. A second run waits, because an image in use must not change.
+
+    The release files of a released ``commit`` are in /root/COMMIT.
+    """
     directory = DIRECTORY / suite
     directory.mkdir(parents=True, exist_ok=True)
     debian, system, release = (directory / name for name in ("debian", "system", "release"))
@@ -51,13 +56,30 @@ def prepared(suite):
         fcntl.flock(lock, fcntl.LOCK_EX)
         _keep(debian, _PACKAGES, lambda: _run(*bootstrap))
         _run("rm", "-rf", release)
-        _run(ROOT / "scripts/package-deb", binary(), release)
-        _run_base("hatchling", "build", "--target=wheel", "--directory", release)
+        _package(ROOT, binary(), release)
         recipe = _PACKAGES + _PREPARE + _REQUIREMENTS.read_text()
         _keep(system, recipe, lambda: _install(debian, system, release, _PYTHON[suite]))
         _replace(system / "root/release", release)
         _replace(system / "root/deploy", ROOT / "docs/deploy")
+        if commit:
+            older = system / "root" / commit
+            _keep(older, commit, lambda: _package_commit(commit, older))
         yield system
+
+
+def _package(source, program, directory):
+    _run(source / "scripts/package-deb", program, directory)
+    wheel = ("build", "--target=wheel", "--directory", directory)
+    _run_base("hatchling", *wheel, cwd=source / "python")
+
+
+def _package_commit(commit, directory):
+    program = ROOT / "target/releases" / commit[:7] / "holdfast"
+    assert program.exists(), f"{program} is missing; run scripts/releases --build"
+    with tempfile.TemporaryDirectory() as source:
+        _run("git", "-C", ROOT, "archive", "--output", f"{source}/source.tar", commit)
+        _run("tar", "-xf", "source.tar", cwd=source)
+        _package(Path(source), program, directory)
 
 
 def _keep(directory, recipe, make):
@@ -89,10 +111,10 @@ def _replace(directory, source):
     shutil.copytree(source, directory)
 
 
-def _run_base(module, *arguments):
-    _run(ROOT / "target/python/base/bin/python", "-m", module, *arguments)
+def _run_base(module, *arguments, **options):
+    _run(ROOT / "target/python/base/bin/python", "-m", module, *arguments, **options)
 
 
-def _run(*command):
-    done = subprocess.run(command, cwd=ROOT / "python", input="", capture_output=True, text=True)
+def _run(*command, cwd=ROOT / "python"):
+    done = subprocess.run(command, cwd=cwd, input="", capture_output=True, text=True)
     assert done.returncode == 0, f"{command}:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"

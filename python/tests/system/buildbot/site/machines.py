@@ -63,7 +63,7 @@ class Machine:
     """One machine. Its disk outlasts power cuts."""
 
     def __init__(self, name, number, image, directory):
-        self.name = name
+        self.name, self.image = name, image
         self.is_reachable = False
         self._directory = directory / name
         self._directory.mkdir()

@@ -10,6 +10,8 @@ from tests.support.checkout import ROOT
 PAGE = "docs/guides/buildbot-site.md"
 BY_HAND = "170ce3fa"
 """The release whose page had no holdfast-site. Its commands must keep working."""
+FIRST_PROGRAM = "82599bf3"
+"""Release 0.5.0, the first with holdfast-site."""
 
 
 def blocks(heading, commit=None):

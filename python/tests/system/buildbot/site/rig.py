@@ -53,12 +53,12 @@ c['www'].update(port='tcp:8010:interface=127.0.0.1', auth=util.UserPasswordAuth(
 
 
 @contextlib.contextmanager
-def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm"):
-    """Boots new machines with these host names."""
+def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm", commit=None):
+    """Boots new machines with these host names, and with the release files of a commit too."""
     with contextlib.ExitStack() as stack:
         # The machines' users must be able to read their disks.
         stack.callback(os.umask, os.umask(0o022))
-        system = stack.enter_context(image.prepared(suite))
+        system = stack.enter_context(image.prepared(suite, commit))
         stack.enter_context(switch())
         machines = [Machine(name, n, system, directory) for n, name in enumerate(names, 1)]
         rig = Rig(machines, Machine("old", 20, system, directory))
@@ -188,7 +188,7 @@ class Rig:
         machine.destroy()
         self.boot(machine)
         other = next(one for one in self.machines if one is not machine)
-        other.run(f"scp -rp /root/site {machine.address}:")
+        other.run(f"rsync -a --delete /root/site {machine.address}:")
         machine.run(commands)
 
     def check(self, machine=None):

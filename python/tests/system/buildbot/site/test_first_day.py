@@ -8,7 +8,8 @@ import pytest
 
 from tests.support.scale import report
 
-from .machines import wait
+from . import page
+from .machines import Machine, wait
 from .rig import ADDRESS, SUCCESS
 
 pytestmark = pytest.mark.full
@@ -18,7 +19,6 @@ OLD_DATA = (
 )
 PROCESSES = "systemctl show -p MainPID holdfast patroni keepalived buildbot@master; pgrep haproxy"
 FILES = "find /etc /opt /root/site -type f ! -name '*.pyc' -printf '%p %T@\\n' | sort | sha256sum"
-LOG = "/var/lib/buildbot/master/twistd.log"
 
 
 @pytest.fixture(scope="module")
@@ -101,19 +101,33 @@ def test_broken_configuration_fails_up_the_reload_and_the_check(rig):
     assert machine.attempt("systemctl reload buildbot@master").returncode == 1
     rig.build("broken")
     machine.run(
-        "cp /root/good master/master.cfg; holdfast-site up; systemctl reload buildbot@master"
+        f"cp /root/good master/master.cfg; cp /root/good {live}/master.cfg; rm master/added"
     )
+    machine.run("holdfast-site up; systemctl reload buildbot@master")
     rig.wait_for_yes()
 
 
 def test_up_installs_changed_files_and_keeps_those_of_the_master(rig):
-    machine, live = rig.active(), "/var/lib/buildbot/master"
-    reloads = machine.read(LOG).count("configuration update complete")
+    machine = next(one for one in rig.machines if one is not rig.active())
+    live = "/var/lib/buildbot/master"
     machine.run("mkdir master/lib; echo 1 | tee master/lib/{gone,own,new}; holdfast-site up")
     machine.run(f"echo own >{live}/lib/own; rm master/lib/gone; echo 2 >master/lib/new")
     machine.run("holdfast-site up")
     assert machine.run(f"cd {live}/lib; grep . *") == "new:2\nown:own\n"
-    wait(lambda: machine.read(LOG).count("configuration update complete") > reloads, "a reload")
+    machine.run(f"mount --bind {live}/lib {live}/lib; rm -r master/lib; holdfast-site up")
+    assert machine.run(f"umount {live}/lib; ls {live}/lib") == "new\nown\n"
+
+
+def test_master_that_passes_the_check_and_cannot_start_fails_up(rig):
+    machine = next(one for one in rig.machines if one is not rig.active())
+    machine.run("cp master/master.cfg /root/good; sed -i 's/print(/int(/' master/master.cfg")
+    machine.run("""echo "everywhere = ['own']; namespace = 'x'" >master/holdfast.cfg""")
+    failed = machine.attempt("holdfast-site up")
+    assert (failed.returncode, "ValueError" in failed.stderr) == (1, True), failed
+    assert "namespace in holdfast.cfg is ignored" in failed.stderr
+    assert f"the master on {machine} has not finished its deploy" in rig.check()[1]
+    machine.run("cp /root/good master/master.cfg; rm master/holdfast.cfg; holdfast-site up")
+    rig.wait_for_yes()
 
 
 def test_keepalived_returns_and_slots_are_bounded(rig):
@@ -142,7 +156,7 @@ def test_machine_is_replaced_at_a_new_address_by_runs_that_are_interrupted(rig):
     rig.boot(lost)
     for machine in others:
         machine.run("sed -i s/10.0.0.3/10.0.0.4/ site.conf; holdfast-site up --cut-builds")
-    others[0].run("scp -rp /root/site 10.0.0.4:")
+    others[0].run("rsync -a --delete /root/site 10.0.0.4:")
     lost.run("dpkg --install ./*.deb")
     refused = lost.attempt("holdfast-site up")
     assert (refused.returncode, "--replace" in refused.stderr) == (9, True)
@@ -152,3 +166,23 @@ def test_machine_is_replaced_at_a_new_address_by_runs_that_are_interrupted(rig):
         assert seconds < 200, lost.run("holdfast-site up --replace")
     rig.wait_for_yes()
     rig.build("replaced")
+
+
+def test_fourth_machine_is_added(rig, tmp_path, request):
+    [(_, commands)] = page.blocks("Adding a machine")
+    first, *others = rig.machines
+    fourth = Machine("ci-4", 5, first.image, tmp_path)
+    request.addfinalizer(fourth.power_off)
+    rig.boot(fourth)
+    first.run(f"sed -i '/^ci-3/a ci-4 = {fourth.address}' site.conf")
+    for machine in (*others, fourth):
+        first.run(f"rsync -a --delete /root/site {machine.address}:")
+    for machine in rig.machines:
+        machine.run("holdfast-site up --cut-builds")
+    fourth.run(commands)
+    rig.machines.append(fourth)
+    rig.wait_for_yes()
+    rig.primary().power_off()
+    rig.primary()
+    wait(lambda: rig.hook("grown"), "a hook is accepted")
+    wait(lambda: SUCCESS in rig.results("grown", "quick"), "it is built")
