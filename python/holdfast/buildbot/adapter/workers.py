@@ -10,6 +10,7 @@ _WORKER = Part("buildbot.worker.base:AbstractWorker")
 _LATENT = Part("buildbot.worker.latent:AbstractLatentWorker")
 _DOCKER = Part("buildbot.worker.docker:DockerLatentWorker")
 _MACHINE = Part("buildbot.machine.latent:AbstractLatentMachine")
+_CONNECTION = Part("buildbot.worker.protocols.pb:Connection")
 
 _WORKER.uses(Use.SHARED, "missing_timer workerforbuilders worker_basedir")
 _WORKER.uses(Use.SHARED | Use.LOCKS, "access locks")
@@ -20,7 +21,9 @@ Part("buildbot.worker.local:LocalWorker").uses(Use.STANDBY, "remote_worker")
 
 START_MISSING_TIMER = _WORKER.hook(Use.SHARED, "startMissingTimer()")
 """Only the active master misses a worker."""
-DISCONNECT = Part("buildbot.worker.protocols.pb:Connection").hook(Use.SHARED, "loseConnection()")
+ATTACH = _CONNECTION.hook(Use.SHARED, "attached(mind)")
+"""Twisted reports the end of a connection only after this, which may wait for the database."""
+DISCONNECT = _CONNECTION.hook(Use.SHARED, "loseConnection()")
 """With TLS, it waits for the answer of a worker that may be gone."""
 START_INSTANCE = _LATENT.hook(Use.STANDBY, "start_instance(build)")
 """An instance is recorded before it starts, so that an heir can remove it."""

@@ -1,9 +1,11 @@
-"""Mends two faults of Buildbot 4.3.0 with lost workers, which fail-overs and drains make common.
+"""Mends faults of Buildbot 4.3.0 with lost workers, which fail-overs and drains make common.
 
 - If a worker leaves while its build is being stored, ``Build.startBuild`` raises. Nothing then ends
   the build or frees its request, and a drain waits for it.
 - Buildbot closes a dead connection in good order, but with TLS that needs an answer. The worker's
   next login then waits for the old connection to end.
+- If a worker leaves while its login waits for the database, Buildbot keeps the dead connection for
+  good, and attaches no later one.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from buildbot.process.results import EXCEPTION, RETRY
 from buildbot.worker.protocols.pb import Connection
 from twisted.internet import defer
 from twisted.internet.interfaces import ISSLTransport
+from twisted.spread import pb
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
 def install() -> None:
     """Wraps the methods for good, because a ``HoldfastLock`` may wrap one of them later."""
     Patches().wrap(Build, adapter.builds.START, _start_build)
+    Patches().wrap(Connection, adapter.workers.ATTACH, _attach)
     Patches().wrap(Connection, adapter.workers.DISCONNECT, _disconnect)
 
 
@@ -63,6 +67,19 @@ async def _end(build: Any, text: list[str], results: int) -> None:
             await build.master.data.updates.finishStep(step.id, results, hidden=False)
     adapter.builds.forget_connection(build)
     await build.buildFinished(text, results)
+
+
+async def _attach(attach: Call, connection: Any, mind: Any) -> Any:
+    detach = functools.partial(connection.detached, mind)
+    mind.broker.notifyOnDisconnect(detach)
+    try:
+        perspective = await attach(connection, mind)
+    finally:
+        if connection.mind is not None:
+            mind.broker.dontNotifyOnDisconnect(detach)
+    if connection.mind is None:
+        raise pb.Error("the worker has left during its login")
+    return perspective
 
 
 def _disconnect(disconnect: Call, connection: Any) -> None:

@@ -76,14 +76,17 @@ def test_pg8000_loses_no_hook_in_a_restart(farm, master):
 def test_worker_that_logs_in_twice_during_a_restart_builds_afterwards(farm, master):
     build(farm, "connected", 1)
     farm.server.stop()
-    for _ in range(2):
-        master.forget_log()
-        master.stop_worker()
-        master.wait_log("Worker.detached")
-        master.start_worker()
-        master.wait_log("Got workerinfo")
-    farm.server.start()
+    try:
+        for _ in range(2):
+            master.forget_log()
+            master.stop_worker()
+            master.wait_log("Worker.detached")
+            master.start_worker()
+            master.wait_log("Got workerinfo")
+    finally:
+        farm.server.start()
     build(farm, "reconnected", 1)
+    assert "cannot attach" not in master.log()
 
 
 def test_restored_dump_ends_the_master_and_later_changes_are_built(farm, master):
