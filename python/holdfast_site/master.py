@@ -81,11 +81,11 @@ def watchdog_s() -> float | None:
     return float(text) if text else None
 
 
-def end_of_log() -> str:
-    """The last traceback near the end of the master's log, or else its last lines."""
-    text = host.attempt("tail", "-n", "300", DIRECTORY / "twistd.log").stdout
-    errors = re.findall(r"(?m)^.*\n\tTraceback.*\n(?:\t.*\n)*", text)
-    lines = (errors[-1] if errors else text).strip().splitlines()[-15:]
+def end_of_log(*, has_exited: bool) -> str:
+    """The log's last lines, or those before a failed start. The stop after it adds other errors."""
+    text = host.attempt("tail", "-n", "1000", DIRECTORY / "twistd.log").stdout
+    before, failure, _ = text.rpartition("BuildMaster startup failed")
+    lines = (before + failure if failure and has_exited else text).splitlines()[-15:]
     return "\n".join(lines) or f"see journalctl -u {UNIT}"
 
 

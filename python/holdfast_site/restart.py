@@ -70,7 +70,8 @@ def follow(site: Site, *, waits_for_builds: bool) -> Wait | None:
             if is_late or len(runs - {run, ""}) > EXITS_MAX:
                 how = f"is not ready after {START_S} s" if is_late else "exits while it starts"
                 advice = f"correct {site.path}, and run holdfast-site up again on each machine"
-                raise Failure(f"the new master {how}:\n{master.end_of_log()}", advice)
+                log = master.end_of_log(has_exited=not is_late)
+                raise Failure(f"the new master {how}:\n{log}", advice)
         time.sleep(_PAUSE_S if wait.kind is For.BUILDS else 1)
     return wait
 

@@ -38,6 +38,7 @@ REAL = ("chmod", "find", "sha256sum", "tail", "tar", "xargs")
 """These programs get only paths in the temporary directory."""
 WITHOUT_EFFECT = ("chown", "haproxy", "id", "pg_restore", "python", "sync")
 WHEEL = "holdfast_cluster-0-py3-none-any.whl"
+FAILED_START = "OSError: why\nBuildMaster startup failed\n" + "\tTraceback of the stop\n" * 30
 OTHERS = ("ci-2", "ci-3")
 
 
@@ -151,7 +152,7 @@ class Machine:
         if process is None or process.code == "hangs":
             return
         if process.code == "exits" or (process.role == "draining" and not process.builds):
-            self.put(self.live, {"twistd.log": "starting\n\tTraceback\n\tOSError: why\nend\n"})
+            self.put(self.live, {"twistd.log": FAILED_START})
             self.master = Master()
         elif process.signals:
             process.role, self.roles["ci-2"] = "draining", "active"
