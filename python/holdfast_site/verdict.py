@@ -23,6 +23,8 @@ _UP = "run holdfast-site up there"
 _PATRONICTL = "/opt/patroni/bin/patronictl -c /etc/patroni"
 _UNUSABLE = "connected workers that no builder can use"
 """The beginning of a sentence in a master's status."""
+_FAILED = "has failed to start"
+"""The end of another. Most services start only on the active master, after a deploy has passed."""
 _CHECK_OF_UNIT = {"keepalived": "address", "haproxy": "proxy", "buildbot@master": "master"}
 
 
@@ -126,6 +128,9 @@ def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
                 if line.startswith(_UNUSABLE):
                     advice = "see its twistd.log, and restart those workers"
                     yield Problem("master", f"{master['master']} has {line}", advice)
+                elif line.endswith(_FAILED):
+                    advice = "see its twistd.log, and deploy working files"
+                    yield Problem("master", f"on {master['master']}, {line}", advice)
 
 
 def _deploys(reports: dict[str, Report]) -> Iterator[Problem]:

@@ -22,6 +22,7 @@ REPORT = Report("same", False, [], False, NAMES, ["ci-1"], False, NOW + WEEK, NO
 QUEUE = Queue(workers=1, running=0, waiting_since=NOW - HOUR, last_build_at=NOW - 600)
 CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [], "masters": []}}
 UNUSABLE = {"master": "a", "held": ["connected workers that no builder can use: w2", "x waits"]}
+FAILED = {"master": "a", "held": ["the service 'irc' has failed to start"]}
 REPLICA, HEIR = {"role": "replica"}, {"role": "replica", "sync_standby": True}
 DIFFERS = {"check": "configuration-differs", "names": ["ci-2"], "help": "reconfigure"}
 
@@ -81,6 +82,11 @@ def facts(*, last=(), each=(), queue=(), first=None, second=HEIR, third=REPLICA,
         (facts(second=REPLICA), "database", "synchronous"),
         (facts(second=REPLICA, third=HEIR), "database", "synchronous"),
         (facts(second={**HEIR, "tags": {"nofailover": True}}), "database", "synchronous"),
+        (
+            facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [FAILED]}}),
+            "master",
+            "on a, the service 'irc'",
+        ),
         (facts(limits_lag=True), "database", "after a large write"),
         (
             facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [UNUSABLE]}}),
