@@ -242,20 +242,21 @@ class Scenario:
         address, errors = f"api/v2/{path}?{urllib.parse.urlencode(filters)}", []
 
         def answer():
-            # A master that exits may have this call in hand.
+            # A master that exits may have this call in hand. Buildbot 4.3 also writes its
+            # answers from a thread, which Twisted does not allow, so one can get stuck.
             try:
-                return json.loads(self._call(address))
+                return json.loads(self._call(address, seconds=HANG / 2))
             except (OSError, http.client.HTTPException) as error:
                 errors.append(error)
                 time.sleep(0.2)
 
         return wait_until(answer, lambda: f"{address}: {errors[-1]!r}")[path.partition("/")[0]]
 
-    def _call(self, path, body=None, headers=None):
+    def _call(self, path, body=None, headers=None, seconds=HANG):
         url = f"http://127.0.0.1:{self._web_port}/{path}"
         request = urllib.request.Request(url, body and body.encode(), headers or {})
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(request, None, HANG) as answer:
+        with opener.open(request, None, seconds) as answer:
             return answer.read()
 
     def _wait(self, condition, what):

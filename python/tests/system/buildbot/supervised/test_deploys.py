@@ -88,7 +88,7 @@ def test_urgent_restart_from_the_unit_retries_the_build_that_never_ends(rig):
     (rig.path / "go").touch()
     rig.wait_results("long", [RETRY, SUCCESS])
     rig.wait_healthy()
-    assert rig.status()["warnings"] == []
+    wait_until(lambda: rig.status()["warnings"] == [], rig.status)
 
 
 def test_switched_link_starts_no_second_site_and_stop_finds_the_first(rig):

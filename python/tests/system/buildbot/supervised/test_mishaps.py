@@ -105,6 +105,7 @@ def test_site_heals_in_the_foreground(rig):
 
 def test_copy_of_a_running_site_has_a_node_of_its_own(rig, new_rig):
     rig.wait_healthy()
+    wait_until(lambda: not any(x["running_builds"] for x in rig.status()["masters"]), rig.status)
     before = rig.status()
     with new_rig() as copy:
         shutil.rmtree(copy.directory)
