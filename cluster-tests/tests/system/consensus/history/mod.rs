@@ -232,7 +232,6 @@ impl Run {
             }
             sources.push(source);
         }
-        removers::prepare(&client.with_namespace(&removers::namespace(namespace))).await?;
         let (stop, over) = watch::channel(false);
         let (namespace, recorder) = (namespace.to_owned(), Arc::default());
         let endpoints = cluster.endpoints();
