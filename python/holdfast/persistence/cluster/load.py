@@ -62,7 +62,7 @@ def missing(link: Link, wanted: set[int]) -> set[int]:
     """
     asked, left = list(wanted), set(wanted)
     for start in range(0, len(asked), _IDS_MAX):
-        left.difference_update(_fetch(link, asked[start : start + _IDS_MAX], _existing))
+        left.difference_update(_ask(link, asked[start : start + _IDS_MAX], _existing))
     return left
 
 
@@ -74,7 +74,7 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
         fetched = []
         for start in range(0, len(wanted), _IDS_MAX):
             asked = wanted[start : start + _IDS_MAX]
-            level = _fetch(link, asked, _receive)
+            level = _fetch(link, asked)
             at = level.revision if at is None else at
             for id_ in asked:
                 if id_ not in level.found:
@@ -88,8 +88,13 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
     return tree.objects
 
 
-def _fetch(link: Link, asked: Sequence[int], receive: Callable[[Link, Sequence[int]], T]) -> T:
-    """Fetches objects at one revision. If the stream breaks, tries again on any node."""
+def _fetch(link: Link, asked: Sequence[int]) -> _Level:
+    """Fetches objects at one revision."""
+    return _ask(link, asked, _receive)
+
+
+def _ask(link: Link, asked: Sequence[int], receive: Callable[[Link, Sequence[int]], T]) -> T:
+    """Reads one stream with ``receive``. If the stream breaks, tries again on any node."""
     began = clock.monotonic()
     while True:
         try:
