@@ -12,6 +12,8 @@ use super::site::{FileSystem, Kind, MIB, Plan, Site};
 use crate::system::monitoring::metrics::Exposition;
 
 const FLOOR: u64 = 256 * MIB;
+/// About what a small ext4 keeps for itself. The manual's sizes are free space, and `Site` allows only for XFS's part.
+const EXT4_OWN_BYTES: u64 = 48 * MIB;
 /// Longer than the wait for a checkpoint and the next look at the disk.
 const REST: Duration = Duration::from_secs(8);
 
@@ -76,8 +78,9 @@ async fn rests_and_fits(mut site: Site) -> anyhow::Result<String> {
 /// the values, and room for each object once.
 async fn filled(file_system: FileSystem, values: u8, objects: u8) -> anyhow::Result<Option<Site>> {
     let [rows, bodies] = [values + 2, objects].map(|count| u64::from(count) * MIB);
+    let own = if matches!(file_system, FileSystem::Ext4) { EXT4_OWN_BYTES } else { 0 };
     // A nearly full quota would raise an alarm.
-    let (disk, quota) = (4 * rows + bodies + 373 * MIB + FLOOR, 2 * (rows + bodies));
+    let (disk, quota) = (4 * rows + bodies + 373 * MIB + FLOOR + own, 2 * (rows + bodies));
     let plan = Plan {
         nodes: 1,
         file_system,
