@@ -125,7 +125,7 @@ def test_what_the_cluster_does_not_take_is_named(command: Command, full: Databas
     full.insert(Model.object_state, {"objectid": 2, "name": "", "value_json": "1"})
     exit_code, error = command.refused("import", "--from-buildbot-sql", full.url)
     assert (exit_code, error["code"]) == (2, "bad-request")
-    assert "name" in error["what"]
+    assert "the key is empty" in error["what"]
 
 
 # G11
