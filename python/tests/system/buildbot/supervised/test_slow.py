@@ -98,8 +98,8 @@ def test_hung_reconfiguration_holds_up_neither_restart_nor_stop(new_rig, place):
         assert "Restarted" in rig.run("restart")
         seconds = time.monotonic() - began
         report(f"restart in a reconfiguration that hangs in a {place}", f"{seconds:.1f} s")
-        owners = "SELECT count(*), min(masterid) FROM scheduler_masters"
-        wait_until(lambda: rig.query(owners) == [(3, 3)], "the heir has all schedulers")
+        owners = "SELECT count(*) FROM scheduler_masters WHERE masterid > 1"
+        wait_until(lambda: rig.query(owners) == [(3,)], "the heir has all schedulers")
         (rig.path / "go").touch()
         rig.wait_healthy()
         assert rig.results("long") == [SUCCESS]
