@@ -205,11 +205,11 @@ def test_kill_moves_the_worker_and_repeats_no_hook(front):
 
         master.data.updates.addChange = add_and_die
         """)
-        answers = [front.send_hook(f"fatal-{nth}").getresponse().status for nth in range(2)]
-        assert answers == [502, 200]
+        assert front.send_hook("fatal").getresponse().status == 502
+        # The kernel may close that connection before it closes the port.
         host.process.wait(HANG)
         # HAProxy may still count the master as healthy.
-        for nth in range(2):
+        for nth in range(3):
             front.hook(f"after-{nth}")
         connected, heir_id = "SELECT masterid FROM connected_workers", heir.id
         farm.wait(lambda: heir_id in farm.column(connected), "the worker moves", bound(4))
