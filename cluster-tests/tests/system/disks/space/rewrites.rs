@@ -43,16 +43,24 @@ async fn xfs_allocates_nothing_ahead_of_the_state() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes minutes, so scripts/prove runs it"]
-async fn a_node_comes_to_rest_and_keeps_to_its_documented_disk() -> anyhow::Result<()> {
-    for file_system in [FileSystem::Xfs, FileSystem::Ext4] {
-        // Each database is just above a power of two, where XFS would allocate the most ahead.
-        for (values, objects) in [126, 62, 250].into_iter().flat_map(|it| [(it, 0), (it, 160)]) {
-            let name = format!(
-                "rewrites on {file_system:?}, {values} MiB of values, {objects} MiB of objects"
-            );
-            let Some(site) = filled(file_system, values, objects).await? else { return Ok(()) };
-            report(&name, rests_and_fits(site).await.context(name.clone())?);
-        }
+async fn a_node_comes_to_rest_and_keeps_to_its_documented_disk_on_xfs() -> anyhow::Result<()> {
+    at_all_sizes(FileSystem::Xfs).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes minutes, so scripts/prove runs it"]
+async fn a_node_comes_to_rest_and_keeps_to_its_documented_disk_on_ext4() -> anyhow::Result<()> {
+    at_all_sizes(FileSystem::Ext4).await
+}
+
+async fn at_all_sizes(file_system: FileSystem) -> anyhow::Result<()> {
+    // Each database is just above a power of two, where XFS would allocate the most ahead.
+    for (values, objects) in [250, 62, 126].into_iter().flat_map(|it| [(it, 160), (it, 0)]) {
+        let name = format!(
+            "rewrites on {file_system:?}, {values} MiB of values, {objects} MiB of objects"
+        );
+        let Some(site) = filled(file_system, values, objects).await? else { return Ok(()) };
+        report(&name, rests_and_fits(site).await.context(name.clone())?);
     }
     Ok(())
 }
