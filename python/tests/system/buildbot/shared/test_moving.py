@@ -10,7 +10,7 @@ from .farm import SUCCESS
 
 ROWS = (
     "SELECT o.name FROM object_state JOIN objects o ON id = objectid "
-    "WHERE class_name LIKE 'holdfast.%' AND o.name <> 'site'"
+    "WHERE class_name LIKE 'holdfast.%' AND o.name NOT IN ('site', 'ceilings')"
 )
 
 

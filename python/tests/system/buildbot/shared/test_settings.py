@@ -88,7 +88,7 @@ def test_conflict_is_an_error(changes, reason):
         (lambda: shared(build_grace=86_401), "build_grace must be 0 to 86,400 s"),
         (lambda: shared(build_grace="120"), "build_grace must be 0 to 86,400 s"),
         (lambda: shared(resume="b"), "resume must be a list of names, is 'b'"),
-        (lambda: shared(repeatable="make"), "repeatable must be a list of names, is 'make'"),
+        (lambda: shared(repeatable="make"), "repeatable must be a list of names or step"),
         (lambda: shared(silence=True), "silence must be a list of names, is True"),
         (lambda: shared(standby="no"), "standby must be True or False, is 'no'"),
         (lambda: shared(standby=True, database="separate"), "needs database='shared'"),
