@@ -60,8 +60,8 @@ class Leftovers:
         """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
         self._logins: dict[tuple[str, str], float] = {}
         """When the worker of an epoch was first seen here."""
-        self._graces: dict[str, float] = {}
-        """When each leftover's grace ends. The database's clock is read only once for that."""
+        self._offsets: dict[str, float] = {}
+        """From the database's clock to this master's, as of the first sight of each leftover."""
         self._clock = steady(master.reactor)
 
     async def settle(self, view: View, *, is_active: bool) -> bool:
@@ -69,14 +69,12 @@ class Leftovers:
         keys = {(one.epoch, one.worker) for one in view.leftovers.values()}
         self._removals = {key: done for key, done in self._removals.items() if key in keys}
         self._logins = {key: seen for key, seen in self._logins.items() if key in keys}
-        self._graces = {
-            name: self._graces.get(name, self._clock.seconds() + one.until - view.now)
-            for name, one in view.leftovers.items()
-        }
+        offset = self._clock.seconds() - view.now
+        self._offsets = {name: self._offsets.get(name, offset) for name in view.leftovers}
         for one in view.leftovers.values():
             self._begin_removal(one, is_active)
         ends = {
-            name: self._end(one, self._graces[name], is_active)
+            name: self._end(one, one.until + self._offsets[name], is_active)
             for name, one in view.leftovers.items()
         }
         over = [name for name, why in ends.items() if why is not None]
