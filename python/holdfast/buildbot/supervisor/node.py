@@ -39,8 +39,6 @@ class Node:
 
     def __init__(self, locks: Sequence[int]) -> None:
         self._locks = locks
-        self.python = sys.executable
-        """That of the masters. Its environment has a program if the supervisor's was deleted."""
         self._has_formed = False
         self._process: subprocess.Popen[bytes] | None = None
         self._backoff = processes.Backoff()
@@ -56,13 +54,16 @@ class Node:
         """Its process, if it runs."""
         return None if self._process is None else self._process.pid
 
-    def step(self, is_wanted: bool, is_serving: bool | None, seconds: float) -> None:
-        """Starts or kills the node. ``is_serving`` is None if no master asks it for a lease."""
+    def step(self, is_wanted: bool, is_serving: bool | None, seconds: float, python: str) -> None:
+        """Starts or kills the node. ``is_serving`` is None if no master asks it for a lease.
+
+        ``python`` is the masters'. Its environment has a program if the supervisor's was deleted.
+        """
         self._is_wanted = is_wanted
         if self._process is None:
             # The folder is missing for a moment after a deploy has deleted it.
             if is_wanted and self._backoff.is_due and directory.CONTROL.exists():
-                self._start()
+                self._start(python)
         elif not is_wanted:
             self._kill(None)
         elif self._has_lost_files():
@@ -112,7 +113,7 @@ class Node:
                 one.bind(("127.0.0.1", 0))
             self.endpoint, self._peer = (f"127.0.0.1:{x.getsockname()[1]}" for x in (client, peer))
 
-    def _start(self) -> None:
+    def _start(self, python: str) -> None:
         self._served_s = self._unheard_s = 0.0
         # The site's settings for other nodes, and systemd's for the supervisor, do not apply.
         foreign = ("HOLDFAST_", "NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_")
@@ -121,7 +122,7 @@ class Node:
             if shutil.disk_usage(".").free < (FREE_BYTES_MIN if NODE.exists() else START_BYTES_MIN):
                 raise OSError(f"it needs {START_BYTES_MIN >> 20} MiB of free disk space")
             command = [
-                _program(self.python),
+                _program(python),
                 "serve",
                 "--data-dir",
                 str(NODE.absolute()),

@@ -220,7 +220,7 @@ class Site:
 
     def _accept(self, twin: Twin) -> None:
         self.generation, self.deployed = twin.generation, twin.report.files
-        self.environment, self.node.python = twin.environment, twin.environment.python
+        self.environment = twin.environment
         if self._is_urgent and twin.generation == self.asked:
             self._hurried_below = twin.generation
         self.failure = self.reconfig_failure = None
@@ -364,7 +364,7 @@ class Site:
             self._needs_node = any(one.needs_node for one in configured)
         is_wanted = self._needs_node and (self.stop_signal is None or bool(self.twins))
         leases = [one.has_lease for one in reports if one.has_lease is not None]
-        self.node.step(is_wanted, any(leases) if leases else None, seconds)
+        self.node.step(is_wanted, any(leases) if leases else None, seconds, self.environment.python)
         if self.active is not None:
             used = (one.ports for one in reports if one.role != DRAINING)
             self.sockets.prune({name for names in used for name in names}, seconds)
