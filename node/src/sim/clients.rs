@@ -114,10 +114,15 @@ impl World {
 
     /// Asks a node to transfer leadership. The node may refuse.
     pub async fn move_lead(self: &Arc<World>, from: u64) {
+        self.move_lead_to(from, None).await;
+    }
+
+    /// Like [`World::move_lead`], but can name the successor.
+    pub async fn move_lead_to(self: &Arc<World>, from: u64, to: Option<u64>) {
         let moved = self.call(from, "move", move |node| async move {
             let deadline = runtime::now() + Duration::from_secs(1);
             // A refusal, for example from a non-leader, changes nothing.
-            let _ = node.move_lead(None, deadline).await;
+            let _ = node.move_lead(to, deadline).await;
         });
         // Ignore a failed call too: the transfer is only an attempt.
         let _ = moved.await;

@@ -159,3 +159,35 @@ fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
         assert!(took < ms(2_000), "{took:?}");
     });
 }
+
+#[test]
+fn near_nodes_wait_for_a_far_successor() {
+    story(3, async |world| {
+        let (leader, term) = settled_leader(world).await;
+        let heir = leader % 3 + 1;
+        place(world, &[heir], FARTHEST);
+        sim::sleep(ms(4_000)).await;
+        world.move_lead_to(leader, Some(heir)).await;
+        assert_eq!(settled_leader(world).await, (heir, term + 1));
+    });
+}
+
+#[test]
+fn a_restarted_follower_votes_without_waiting_for_its_old_leader() {
+    // The survivor asks for votes once in each election timeout, so the follower returns at several points of it.
+    for away_ms in (2_000..2_300).step_by(60) {
+        story(3, async move |world| {
+            let (leader, term) = settled_leader(world).await;
+            let (follower, survivor) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            sim::sleep(ms(2_000)).await;
+            world.crash(follower);
+            world.crash(leader);
+            sim::sleep(ms(away_ms)).await;
+            world.start(follower, false).await;
+            let began = sim::now();
+            until("an election begins", || world.lead(survivor).is_some_and(|it| it.term > term))
+                .await;
+            assert!(sim::now() - began < ms(340), "{:?}", sim::now() - began);
+        });
+    }
+}

@@ -2,7 +2,6 @@
 //!
 //! At commit 1cde42b, a round trip longer than the heartbeat interval of 50 ms stopped all writes.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -14,6 +13,7 @@ use holdfast_cluster_tests::{
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::support::slow_syncs::SlowSyncs;
 use crate::system::objects::store::reads;
 
 const FARTHEST_MS: u64 = 300;
@@ -114,15 +114,6 @@ async fn writes_reads_and_leases_go_on_at_a_distance() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A library that delays each `fdatasync` by 200 ms while the file `SWITCH` exists.
-const SLOW_SYNC: &str = "
-#include <sys/syscall.h>
-#include <unistd.h>
-int fdatasync(int fd) {
-    if (access(SWITCH, F_OK) == 0) usleep(200000);
-    return syscall(SYS_fdatasync, fd);
-}";
-
 /// Writes and reads with a new client, and counts the client's hedged attempts. Each write takes at least `slow`.
 async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> anyhow::Result<()> {
     let (leader, pairs) = (cluster.leader().await?, 40);
@@ -150,19 +141,11 @@ async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/prove runs it"]
 async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
-    let [source, library, switch] = ["slow.c", "slow.so", "on"].map(|name| dir.path().join(name));
-    std::fs::write(&source, SLOW_SYNC)?;
-    let define = format!("-DSWITCH=\"{}\"", switch.display());
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", &define, "-o"]).args([&library, &source]);
-    ensure!(cc.status()?.success(), "cc");
-    let mut options = Options { network: true, ..Options::default() };
-    options.env.push(("LD_PRELOAD".to_owned(), library.display().to_string()));
-    let cluster = Cluster::start(3, options).await?;
-    std::fs::write(&switch, "")?;
+    let (syncs, cluster) =
+        SlowSyncs::start(Options { network: true, ..Options::default() }).await?;
+    syncs.delay_all(&cluster, millis(200))?;
     few_calls_are_copied(&cluster, "syncs of 200 ms", millis(200)).await?;
-    std::fs::remove_file(&switch)?;
+    syncs.delay_all(&cluster, Duration::ZERO)?;
     place(&cluster, Far::All, FARTHEST_MS).await?;
     few_calls_are_copied(&cluster, "round trips of 300 ms", millis(FARTHEST_MS)).await?;
     cluster.finish().await

@@ -10,6 +10,7 @@ mod power_cut;
 pub(crate) mod quota;
 mod reboot;
 mod salvage;
+mod slow_disk;
 mod space;
 mod stalled_follower;
 mod sync_count;

@@ -2,7 +2,11 @@
 
 use anyhow::ensure;
 use holdfast_client::LockOptions;
-use holdfast_cluster_tests::{Cluster, LONG_TTL, Options, copy_dir, holdfast, released};
+use holdfast_cluster_tests::{
+    Cluster, LONG_TTL, Options, copy_dir, holdfast, released, report, scale,
+};
+
+use crate::support::writers::Writers;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_the_last_old_node_warns() -> anyhow::Result<()> {
@@ -76,5 +80,53 @@ async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
     upgrade(0).await?;
     cluster.wait("the level rises", async || cluster.ok("state drop job").ok()).await?;
     cluster.ok("namespace remove default --yes")?;
+    cluster.finish().await
+}
+
+// 82599bf runs another version of openraft. Each release leads the other through elections and changes of members.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secured_cluster_with_nodes_of_82599bf_loses_no_write() -> anyhow::Result<()> {
+    let Some(old) = released("82599bf")? else { return Ok(()) };
+    let options = Options { program: Some(old.clone()), secured: true, ..Options::electing() };
+    let cluster = Cluster::start(3, options).await?;
+    let writers = Writers::start(&[cluster.client()], scale(8, 2)).await?;
+    let lead = async |index: usize| {
+        let line = format!("members lead n{}", index + 1);
+        cluster.wait(&line, async || cluster.ok(&line).ok()).await?;
+        writers.go_on(scale(500, 5)).await
+    };
+    let replace = async |index, program| {
+        cluster.kill(index);
+        writers.go_on(scale(500, 5)).await?;
+        cluster.set_program(index, program);
+        cluster.start_node(index)?;
+        cluster.settled().await
+    };
+    replace(0, holdfast()?).await?;
+    let rounds = scale(5, 1);
+    for _ in 0..rounds {
+        // n1 is new and n3 old, while n2 changes sides. The leader is killed each time.
+        for (index, program) in
+            [(1, holdfast()?), (0, holdfast()?), (2, old.clone()), (1, old.clone())]
+        {
+            lead(index).await?;
+            replace(index, program).await?;
+        }
+    }
+    for leader in [0, 2] {
+        lead(leader).await?;
+        cluster.join()?;
+        cluster.settled().await?;
+    }
+    replace(4, holdfast()?).await?;
+    for (leader, leaving) in [(0, 3), (2, 4)] {
+        lead(leader).await?;
+        cluster.kill(leaving);
+        cluster.ok(&format!("members remove n{}", leaving + 1))?;
+    }
+    writers.go_on(scale(500, 5)).await?;
+    let (written, _) = writers.end().await?;
+    let faults = format!("{} kills of the leader, 2 joins and 2 removals", 4 * rounds);
+    report("mixed with 0.5.0", format!("{written} writes, 0 failed, through {faults}"));
     cluster.finish().await
 }

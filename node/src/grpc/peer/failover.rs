@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::TransferLeaderRequest;
 
 use super::gate::Gate;
 use crate::raft::types::LeaderId;
@@ -69,10 +68,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if vote.leader_id.term != term {
         return;
     }
-    // Make openraft stop waiting for the leader, by simulating a leadership transfer. Name the old leader as the target
-    // of the transfer, so that this node does not stand for election yet.
-    let release = TransferLeaderRequest::new(vote, leader, None);
-    if node.raft.handle_transfer_leader(release).await.is_err() {
+    if node.inbox.give_up_on(vote).await.is_err() {
         return;
     }
     node.peers.roster().candidacy.leader_ended();

@@ -30,6 +30,8 @@ pub(crate) struct Candidacy(Mutex<Inner>);
 struct Inner {
     /// The leader that was last heard from, or the candidate that last got this node's vote.
     awaited: Option<(u64, Instant)>,
+    /// The term whose leader is handing over, and how long its successor may take.
+    hand_over: Option<(u64, Instant)>,
     /// When this node last sent each voter a request for a pre-vote or a vote.
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
@@ -48,7 +50,25 @@ impl Candidacy {
 
     /// Stops waiting for a leader whose process has exited.
     pub(crate) fn leader_ended(&self) {
-        locked(&self.0).awaited = None;
+        let mut inner = locked(&self.0);
+        (inner.awaited, inner.hand_over) = (None, None);
+    }
+
+    /// Leaves the term after `term` to the successor that its leader has chosen, until the deadline.
+    pub(crate) fn await_heir(&self, term: u64, deadline: Instant) {
+        let mut inner = locked(&self.0);
+        // A repeated hand-over must not put the election off again.
+        if inner.hand_over.is_none_or(|(known, _)| known < term) {
+            inner.hand_over = Some((term, deadline));
+        }
+    }
+
+    /// Whether `term` is still left to a chosen successor.
+    pub(crate) fn is_left_to_heir(&self, term: u64) -> bool {
+        let hand_over = locked(&self.0).hand_over;
+        hand_over.is_some_and(|(led, deadline)| {
+            term.checked_sub(1) == Some(led) && runtime::now() < deadline
+        })
     }
 
     /// Returns whether to send a pre-vote to `voter` now. `trips(node, n)` is the time of `n` round trips to `node`.

@@ -1,10 +1,8 @@
 //! Records which nodes follow this leader, and the last time at which each node was known to follow it.
 //!
 //! A read is answered once a quorum has accepted an append that was sent after the read began. openraft's own record is
-//! too inexact for reads. openraft attributes an answer to the last append that ends with the same entry
-//! (0.10.0-alpha.37, `InflightAppendQueue::drain_acked`). Also, [`heartbeats`](crate::raft::replication::heartbeats)
-//! passes late answers to openraft as if they were new. This module matches each answer to its own append, and records
-//! that append's send time and term.
+//! too inexact for reads, because [`heartbeats`](crate::raft::replication::heartbeats) passes late answers to openraft
+//! as if they were new. This module matches each answer to its own append, and records that append's send time and term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

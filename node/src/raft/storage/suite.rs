@@ -14,7 +14,7 @@ use openraft::{OptionalSend, RaftTypeConfig, StorageError};
 
 use super::image::Image;
 use super::log::Log;
-use super::machine::{SnapshotBuilder, StateMachine, applied_index};
+use super::machine::{SnapshotBuilder, StateMachine, applied_index, load_state};
 use crate::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::{DataDir, LogStore, StateStore};
 
@@ -68,8 +68,9 @@ impl StoreBuilder<TypeConfig, Log, Filling, Guard> for Builder {
         let dir = DataDir::open(place.path(), Arc::new(|_: &str| ())).expect("open the directory");
         let (log, start) = LogStore::open(&dir, 0).expect("open the log");
         let (state, rows) = StateStore::open(&dir).expect("open the state");
-        let machine = StateMachine::new(state, rows).expect("an empty state");
-        Ok(((place, dir), Log::new(log, start).expect("an empty log"), Filling(machine)))
+        let log = Log::new(log, start).expect("an empty log");
+        let machine = StateMachine::new(load_state(rows).expect("no rows"), state, log.clone());
+        Ok(((place, dir), log, Filling(machine)))
     }
 }
 

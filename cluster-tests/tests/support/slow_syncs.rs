@@ -1,0 +1,72 @@
+//! Delays the syncs of chosen nodes, through a library that they load at their start.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{Cluster, Options};
+use tempfile::TempDir;
+
+/// A sync waits for as many milliseconds as the file `DIR/PID-PART` has bytes. It notices when the file shrinks.
+const SOURCE: &str = r#"
+#include <stdio.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int fdatasync(int fd) {
+    char thread[16], path[4096];
+    struct stat delay;
+    prctl(PR_GET_NAME, thread);
+    snprintf(path, sizeof path, "%s/%d-%s", DIR, getpid(), strcmp(thread, "store-log") ? "State" : "Log");
+    for (long ms = 0; stat(path, &delay) == 0 && ms < delay.st_size; ms += 100) usleep(100000);
+    return syscall(SYS_fdatasync, fd);
+}"#;
+
+/// Whose syncs are delayed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part {
+    Log,
+    /// Everything but the log.
+    State,
+}
+
+pub(crate) struct SlowSyncs(TempDir);
+
+impl SlowSyncs {
+    /// Starts three nodes whose syncs are not delayed yet.
+    pub(crate) async fn start(mut options: Options) -> anyhow::Result<(SlowSyncs, Cluster)> {
+        let dir = tempfile::tempdir()?;
+        let [source, library] = ["slow.c", "slow.so"].map(|name| dir.path().join(name));
+        std::fs::write(&source, SOURCE)?;
+        let define = format!("-DDIR=\"{}\"", dir.path().display());
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", &define, "-o"]).args([&library, &source]);
+        ensure!(cc.status()?.success(), "cc");
+        options.env.push(("LD_PRELOAD".to_owned(), library.display().to_string()));
+        Ok((SlowSyncs(dir), Cluster::start(3, options).await?))
+    }
+
+    /// Sets the delay of a node, in steps of 100 ms. A restart ends it.
+    pub(crate) fn delay(
+        &self,
+        cluster: &Cluster,
+        node: usize,
+        part: Part,
+        by: Duration,
+    ) -> anyhow::Result<()> {
+        let pid = cluster.pid(node).context("the node runs")?;
+        let file = std::fs::File::create(self.0.path().join(format!("{pid}-{part:?}")))?;
+        Ok(file.set_len(by.as_millis().try_into()?)?)
+    }
+
+    /// Sets the delay of all syncs of all nodes.
+    pub(crate) fn delay_all(&self, cluster: &Cluster, by: Duration) -> anyhow::Result<()> {
+        for node in cluster.running() {
+            self.delay(cluster, node, Part::Log, by)?;
+            self.delay(cluster, node, Part::State, by)?;
+        }
+        Ok(())
+    }
+}
