@@ -22,7 +22,7 @@
 //!
 //! # Invariants
 //!
-//! - Entries are applied in order, each once.
+//! - Entries are applied in order, each once, and whole or not at all.
 
 use crate::apply::connectors::{Command, QUEUES, Reply};
 use crate::apply::entry::{Entry, Origin, Request, Response};
@@ -104,30 +104,40 @@ impl State {
         sessions::outcome(self.view(), origin).ok().flatten()
     }
 
-    /// Applies the next entry.
-    ///
-    /// After a fault the state is inconsistent and must not be used.
+    /// Applies the next entry. A fault leaves the state as it was, so no later entry can be applied.
     pub fn apply(&mut self, at: LogPosition, payload: Payload<'_>) -> Result<Applied, Fault> {
-        self.header.check_next(at)?;
-        let mut applied = Applied::default();
-        match payload {
-            Payload::Blank => {}
-            Payload::Membership(members) => self.header.set_membership(at, members)?,
-            Payload::Batch(entry) => {
-                let before = self.rows.clone();
-                self.apply_entry(entry, &mut applied)?;
-                self.measure_changes(&before, &applied.changes);
-            }
-        }
-        self.header.applied = Some(at);
-        Ok(applied)
+        self.apply_with_last_rows(at, payload).map(|(applied, _)| applied)
     }
 
-    fn apply_entry(&mut self, entry: &Entry, applied: &mut Applied) -> Result<(), Fault> {
+    /// Like [`State::apply`]. Also returns the last row of each object, master and change source that the entry
+    /// removes, with the revision of its removal. The change that removes a row has only its key.
+    pub fn apply_with_last_rows(
+        &mut self,
+        at: LogPosition,
+        payload: Payload<'_>,
+    ) -> Result<(Applied, Vec<Change>), Fault> {
+        self.header.check_next(at)?;
+        let mut responses = Vec::new();
+        let made = self.all_or_none(|state, made| match payload {
+            Payload::Blank => Ok(()),
+            Payload::Membership(members) => state.header.set_membership(at, members),
+            Payload::Batch(entry) => state.apply_entry(entry, &mut responses, made),
+        })?;
+        self.measure_changes(&made);
+        self.header.applied = Some(at);
+        let last_rows = removal::last_rows(&made);
+        Ok((Applied { responses, changes: made.changes, bodies: made.bodies }, last_rows))
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        responses: &mut Vec<Response>,
+        made: &mut Made,
+    ) -> Result<(), Fault> {
         self.header.clock_ms = self.header.clock_ms.max(entry.clock_ms);
         #[cfg(feature = "plant")]
         plant::begin_entry(self.header.revision);
-        let made = &mut Made { changes: &mut applied.changes, bodies: &mut applied.bodies };
         for _ in 0..LEASES_ENDED_PER_ENTRY_MAX {
             let Some(lease) = masters::first_lapsed(self.view())? else { break };
             self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
@@ -167,7 +177,7 @@ impl State {
         self.serve_freed(entry.wall_ms, &mut grants, made)?;
         for request in &entry.requests {
             let response = self.apply_request(entry.wall_ms, request, made)?;
-            applied.responses.push(response);
+            responses.push(response);
             self.serve_freed(entry.wall_ms, &mut grants, made)?;
         }
         Ok(())
@@ -178,7 +188,7 @@ impl State {
         &mut self,
         wall_ms: u64,
         at_most: &mut usize,
-        made: &mut Made<'_>,
+        made: &mut Made,
     ) -> Result<(), Fault> {
         for queues in QUEUES {
             while *at_most > 0 && (queues.has_freed)(self.view())? {
@@ -195,7 +205,7 @@ impl State {
         &mut self,
         wall_ms: u64,
         request: &Request,
-        made: &mut Made<'_>,
+        made: &mut Made,
     ) -> Result<Response, Fault> {
         if let Command::Keyed(command) = &request.command {
             return self.apply_keyed(wall_ms, request, command, made);
@@ -228,7 +238,7 @@ impl State {
         wall_ms: u64,
         request: &Request,
         command: &keyed::Command,
-        made: &mut Made<'_>,
+        made: &mut Made,
     ) -> Result<Response, Fault> {
         if let Some(keyed::Answer { revision, reply }) = command.answer(self.view())? {
             let revision = revision.unwrap_or(self.header.revision);
@@ -253,7 +263,7 @@ impl State {
         wall_ms: u64,
         session: u64,
         request: &Request,
-        made: &mut Made<'_>,
+        made: &mut Made,
     ) -> Result<Response, Fault> {
         let checked =
             request.validate().and_then(|()| request.command.check_namespace(self.view()));
@@ -303,6 +313,7 @@ mod tests {
     use super::*;
     use crate::ground::encoding::CodecError;
     use crate::ground::header::Header;
+    use crate::ground::table::{Counter, Txn};
     use crate::ground::{Bytes, header};
 
     fn at(term: u64, index: u64) -> LogPosition {
@@ -337,6 +348,27 @@ mod tests {
         assert_eq!(state.apply(at(3, 1), Payload::Blank), Ok(Applied::default()));
         let back = Fault::TermWentBack { applied: 3, actual: 2 };
         assert_eq!(state.apply(at(2, 2), Payload::Blank), Err(back));
+    }
+
+    #[test]
+    fn a_fault_undoes_the_whole_entry() {
+        let mut state = some_state();
+        // One session id is left. The second request raises the count of sessions before it meets the fault.
+        let base = crate::ground::limits::SESSION_ID_MAX - state.header.revision - 1;
+        let set_base = |txn: &mut Txn<'_>| Counter::SessionsFrom.set(txn, base);
+        state
+            .unrefused_step(0, Kind::Bookkeeping, &mut Made::default(), set_base)
+            .expect("a counter");
+        let before = state.clone();
+        let command = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
+        let requests = vec![Request { origin: None, command }; 2];
+        // At this time the first session expires, so the entry also removes rows.
+        let mut entry = Entry { clock_ms: 50_000, wall_ms: 0, requests };
+        let fault = state.apply(at(1, 1), Payload::Batch(&entry));
+        assert!(matches!(fault, Err(Fault::CounterExhausted { .. })), "{fault:?}");
+        assert_eq!(state, before);
+        entry.requests.pop();
+        state.apply(at(1, 1), Payload::Batch(&entry)).expect("the first request is sound");
     }
 
     #[test]

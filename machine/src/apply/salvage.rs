@@ -14,7 +14,7 @@ impl State {
     /// revision does not change. The resulting state does not correspond to any log entry, so use it only as the input
     /// of [`State::into_successor`], either directly or by way of a backup.
     pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
-        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        let made = &mut Made::default();
         while let Some(deadline_ms) = uploads::first_deadline(self.view())? {
             self.header.clock_ms = self.header.clock_ms.max(deadline_ms);
             let Some(upload) = uploads::first_over(self.view())? else { break };
@@ -50,7 +50,7 @@ mod tests {
     use crate::ground::operation::{Context, Operation as _};
 
     fn run(state: &mut State, command: &Command) -> Reply {
-        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        let made = &mut Made::default();
         let context = Context { session: 0, revision: state.header.revision, level: 0 };
         let done = state.step(0, Kind::Write, made, |txn| command.apply(txn, context));
         done.expect("no fault").expect("no refusal")

@@ -60,7 +60,7 @@ impl State {
         while let Some(clock_ms) = self.next_deadline_ms() {
             self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: Vec::new() }))?;
         }
-        let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+        let made = &mut Made::default();
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             for counter in IDS {
                 // If an import has already raised the counter above the floor, the floor is added to the counter.

@@ -10,7 +10,7 @@
 //!
 //! Sessions, idempotency keys, deadlines, credentials and the chunks of open uploads belong to no namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::apply::connectors::Command;
 use crate::apply::entry::Request;
@@ -21,10 +21,12 @@ use crate::ground::Bytes;
 use crate::ground::encoding::DecodeKey;
 use crate::ground::fault::Fault;
 use crate::ground::map::Rows;
-use crate::ground::rows::{Change, State};
+use crate::ground::rows::{Change, Made, State};
 use crate::ground::table::View;
 use crate::ground::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
 
+/// The prefix of the rows that give each object its class.
+const OBJECT: u8 = 0x20;
 /// The prefix of stored objects: the only rows whose size does not follow from their length.
 const STORED_OBJECT: u8 = 0x60;
 
@@ -92,16 +94,24 @@ impl State {
         usage
     }
 
-    /// Updates the usage after an entry has made these changes to the rows `before`.
-    pub(crate) fn measure_changes(&mut self, before: &Rows, changes: &[Change]) {
-        let (mut old, mut new) = (Meter::new(before), Meter::new(&self.rows));
-        let mut seen = BTreeSet::new();
-        // The last change of a row has its present value.
-        for Change { key, value, .. } in changes.iter().rev() {
-            if kind_of(key).is_none() || !seen.insert(key) {
-                continue;
+    /// Updates the usage after an entry has made these changes.
+    pub(crate) fn measure_changes(&mut self, made: &Made) {
+        // Each row's value before the entry and after it.
+        let mut changed = BTreeMap::new();
+        for (Change { key, value, .. }, was) in made.with_previous() {
+            if kind_of(key).is_some() {
+                changed.entry(key).or_insert((was, value)).1 = value;
             }
-            let was = before.get(key);
+        }
+        let (mut old, mut new) = (Meter::new(&self.rows), Meter::new(&self.rows));
+        for (key, (was, _)) in &changed {
+            if let Some(was) = was
+                && (key.first() == Some(&OBJECT) || leases::is_row(key))
+            {
+                old.owners.insert(Bytes::clone(key), Bytes::clone(was));
+            }
+        }
+        for (key, (was, value)) in changed {
             let is_as_long = was.map(|it| it.len()) == value.as_ref().map(|it| it.len());
             if !is_as_long || key.first() == Some(&STORED_OBJECT) {
                 was.into_iter().for_each(|was| old.count(key, was));
@@ -136,7 +146,7 @@ enum Start {
 /// the prefixes.
 fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
     Some(match *key.first()? {
-        0x20 => (Content::Objects, Start::ObjectId, 1),
+        OBJECT => (Content::Objects, Start::ObjectId, 1),
         0x21 => (Content::Objects, Start::ObjectName, 0),
         0x22 => (Content::Values, Start::ObjectId, 1),
         0x30 => (Content::Masters, Start::Namespace, 1),
@@ -155,7 +165,9 @@ fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
 
 /// Adds up rows of one state by namespace.
 struct Meter<'a> {
-    view: View<'a>,
+    rows: &'a Rows,
+    /// Earlier rows of objects and leases, which take the place of those in `rows`.
+    owners: Rows,
     sums: BTreeMap<String, Usage>,
     /// The id of the last object, and whether it coordinates. Its values usually follow each other.
     last: Option<(String, i64, bool)>,
@@ -163,7 +175,14 @@ struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     fn new(rows: &'a Rows) -> Meter<'a> {
-        Meter { view: View { rows, clock_ms: 0 }, sums: BTreeMap::new(), last: None }
+        Meter { rows, owners: Rows::new(), sums: BTreeMap::new(), last: None }
+    }
+
+    /// Looks up the object or the lease that a row belongs to.
+    fn owner<T>(&self, get: impl Fn(View<'_>) -> Result<Option<T>, Fault>) -> Option<T> {
+        [&self.owners, self.rows]
+            .into_iter()
+            .find_map(|rows| get(View { rows, clock_ms: 0 }).ok()?)
     }
 
     fn count(&mut self, key: &[u8], value: &[u8]) {
@@ -181,7 +200,7 @@ impl<'a> Meter<'a> {
             Start::ObjectName => leading::<(String, String, String)>(key)
                 .map(|(namespace, _, class_name)| (namespace, coordinates(&class_name))),
             Start::Lease => {
-                let lease = leading(key).and_then(|id| leases::get(self.view, id).ok().flatten());
+                let lease = leading(key).and_then(|id| self.owner(|view| leases::get(view, id)));
                 if leases::is_row(key)
                     && lease.as_ref().is_some_and(|it| it.master != leases::NO_MASTER)
                 {
@@ -201,7 +220,8 @@ impl<'a> Meter<'a> {
         {
             return *coordinates;
         }
-        let coordinates = object_coordinates(self.view, namespace, object);
+        let class = self.owner(|view| values::class_of(view, namespace, object));
+        let coordinates = class.is_some_and(|class| coordinates(&class));
         self.last = Some((namespace.to_owned(), object, coordinates));
         coordinates
     }

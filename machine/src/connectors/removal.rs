@@ -18,8 +18,6 @@
 //!
 //! Sessions, idempotency keys and credentials belong to no namespace, and stay.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::connectors::objects::{stored, uploads};
@@ -32,7 +30,7 @@ use crate::ground::limits::REMOVED_ROWS_PER_REQUEST_MAX;
 use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::{Field, Refusal, check_id, check_name};
 use crate::ground::removing::{self, WHOLE};
-use crate::ground::rows::{Change, State};
+use crate::ground::rows::{Change, Made, State};
 use crate::ground::table::{Counter, Described, Txn, View};
 
 /// A command that removes something from a namespace, or the namespace.
@@ -325,22 +323,14 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
         .or_else(|| by(claims::SOURCES.parts(key), |id| Gone::Id(Id::ChangeSource(id))))
 }
 
-/// The last row of each object, master and change source that `changes` remove from the state `before`, with the
-/// revision of its removal. The change that removes a row has only its key.
-pub fn last_rows(before: &State, changes: &[Change]) -> Vec<Change> {
+/// The last row of each object, master and change source that was removed, with the revision of its removal.
+pub(crate) fn last_rows(made: &Made) -> Vec<Change> {
     let has_id = |key: &[u8]| {
         values::object_key(key).is_some() || masters::MASTERS.has(key) || claims::SOURCES.has(key)
     };
-    let (mut written, mut last) = (BTreeMap::new(), Vec::new());
-    for change in changes.iter().filter(|change| has_id(&change.key)) {
-        if let Some(value) = &change.value {
-            written.insert(&change.key, value);
-        } else {
-            let value = written.remove(&change.key).or_else(|| before.view().rows.get(&change.key));
-            last.push(Change { value: value.cloned(), ..change.clone() });
-        }
-    }
-    last
+    let removed =
+        made.with_previous().filter(|(change, _)| change.value.is_none() && has_id(&change.key));
+    removed.map(|(change, last)| Change { value: last.cloned(), ..change.clone() }).collect()
 }
 
 /// Describes a row of an unfinished removal.

@@ -73,6 +73,14 @@ impl Rows {
         Arc::make_mut(&mut self.trees).get_mut(at)?.1.remove_with_key(key)
     }
 
+    /// Gives a row an earlier value, or removes the row if it had none.
+    pub(crate) fn restore(&mut self, key: Bytes, value: Option<Bytes>) {
+        match value {
+            Some(value) => drop(self.insert(key, value)),
+            None => drop(self.remove(&key)),
+        }
+    }
+
     fn tree(&self, prefix: u8) -> Option<&Tree> {
         self.trees.get(self.find(prefix).ok()?).map(|(_, tree)| tree)
     }

@@ -44,9 +44,21 @@ pub struct Change {
 }
 
 /// Collects the changes to rows and object bodies while one log entry is applied.
-pub(crate) struct Made<'a> {
-    pub(crate) changes: &'a mut Vec<Change>,
-    pub(crate) bodies: &'a mut Vec<BodyChange>,
+#[derive(Default)]
+pub(crate) struct Made {
+    pub(crate) changes: Vec<Change>,
+    /// For each of the changes, the value that it replaced.
+    previous: Vec<Option<Bytes>>,
+    pub(crate) bodies: Vec<BodyChange>,
+}
+
+impl Made {
+    /// The changes in order, each with the value that it replaced.
+    pub(crate) fn with_previous(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (&Change, Option<&Bytes>)> {
+        self.changes.iter().zip(self.previous.iter().map(Option::as_ref))
+    }
 }
 
 /// Whether a step that changed rows raises the revision.
@@ -149,7 +161,7 @@ impl State {
         &mut self,
         wall_ms: u64,
         kind: Kind,
-        made: &mut Made<'_>,
+        made: &mut Made,
         run: impl FnOnce(&mut Txn<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         // The closure cannot refuse, so there is no refusal to handle.
@@ -161,7 +173,7 @@ impl State {
         &mut self,
         wall_ms: u64,
         kind: Kind,
-        made: &mut Made<'_>,
+        made: &mut Made,
         run: impl FnOnce(&mut Txn<'_>) -> Result<T, Stop>,
     ) -> Result<Result<T, Refusal>, Fault> {
         let Header { clock_ms, revision, .. } = self.header;
@@ -172,7 +184,10 @@ impl State {
                 txn.undo();
                 return Ok(Err(refusal));
             }
-            Err(Stop::Fault(fault)) => return Err(fault),
+            Err(Stop::Fault(fault)) => {
+                txn.undo();
+                return Err(fault);
+            }
         };
         let (changed, mut came) = txn.finish();
         let mut changed = changed.peekable();
@@ -183,23 +198,49 @@ impl State {
             self.header.revision += 1;
         }
         let revision = self.header.revision;
+        let mut counted = Ok(());
         for (key, row) in changed {
-            if let Some((hash, comes)) = chunks::comes_or_goes(&key, &row)? {
-                let bytes = if comes { came.remove(&hash) } else { None };
-                made.bodies.push(BodyChange { hash, bytes });
-            }
+            // Record the remaining changes after a fault too, so that they can be undone.
+            counted = counted.and_then(|()| {
+                if let Some((hash, comes)) = chunks::comes_or_goes(&key, &row)? {
+                    let bytes = if comes { came.remove(&hash) } else { None };
+                    made.bodies.push(BodyChange { hash, bytes });
+                }
+                self.count(&key, &row)
+            });
             let Touched { before, after } = row;
-            if let Some(value) = &before {
-                self.header.digest.remove(&key, value);
-                self.size -= Size::of(&key, value)?;
-            }
-            if let Some(value) = &after {
-                self.header.digest.add(&key, value);
-                self.size += Size::of(&key, value)?;
-            }
             made.changes.push(Change { revision, key, value: after, is_new: before.is_none() });
+            made.previous.push(before);
         }
-        Ok(Ok(done))
+        counted.map(|()| Ok(done))
+    }
+
+    /// Updates the digest and the size for a changed row.
+    fn count(&mut self, key: &[u8], row: &Touched) -> Result<(), Fault> {
+        if let Some(value) = &row.before {
+            self.header.digest.remove(key, value);
+            self.size -= Size::of(key, value)?;
+        }
+        if let Some(value) = &row.after {
+            self.header.digest.add(key, value);
+            self.size += Size::of(key, value)?;
+        }
+        Ok(())
+    }
+
+    /// Runs several steps, and undoes them all if one ends in a fault. It keeps no clone of the rows, which would make
+    /// each write copy its path through the tree.
+    pub(crate) fn all_or_none(
+        &mut self,
+        steps: impl FnOnce(&mut State, &mut Made) -> Result<(), Fault>,
+    ) -> Result<Made, Fault> {
+        let (before, mut made) = ((self.header.clone(), self.size), Made::default());
+        let Err(fault) = steps(self, &mut made) else { return Ok(made) };
+        for (Change { key, .. }, previous) in made.with_previous().rev() {
+            self.rows.restore(key.clone(), previous.cloned());
+        }
+        (self.header, self.size) = before;
+        Err(fault)
     }
 }
 

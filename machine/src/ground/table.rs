@@ -107,7 +107,9 @@ impl<'a> Txn<'a> {
     }
 
     /// Commits the step. Returns the changed rows in key order, and the chunks that were passed to `keep_body`.
-    pub(crate) fn finish(self) -> (impl Iterator<Item = (Bytes, Touched)>, BTreeMap<Hash, Bytes>) {
+    pub(crate) fn finish(
+        self,
+    ) -> (impl Iterator<Item = (Bytes, Touched)> + use<>, BTreeMap<Hash, Bytes>) {
         let changed = self.touched.into_iter().filter(|(_, row)| row.before != row.after);
         (changed, self.bodies)
     }
@@ -115,10 +117,7 @@ impl<'a> Txn<'a> {
     /// Ends the step and reverts all its writes.
     pub(crate) fn undo(self) {
         for (key, row) in self.touched {
-            match row.before {
-                Some(value) => self.rows.insert(key, value),
-                None => self.rows.remove(&key).map(|(_, value)| value),
-            };
+            self.rows.restore(key, row.before);
         }
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use holdfast_machine::State;
 
 use super::losses::LostEntries;
-use crate::raft::storage::machine::applied_index;
+use crate::raft::storage::applied::applied_index;
 use crate::raft::storage::replay::Replayed;
 use crate::serve::ServeError;
 use crate::store::{DataDir, LogStore, StoreError};

@@ -28,7 +28,7 @@ use super::leadership::{Epoch, Lead, Leader};
 use super::quota::{Admitted, Demand, NoRoom, Quota};
 use super::read::Reads;
 use crate::raft::Raft;
-use crate::raft::storage::machine::Applied;
+use crate::raft::storage::applied::Applied;
 use crate::raft::types::Batch;
 use crate::runtime::{self, locked, watch};
 use crate::store::sync;

@@ -23,7 +23,7 @@ use super::leadership::{Lead, Leader};
 use crate::raft::Raft;
 use crate::raft::network::Peers;
 use crate::raft::roster::Roster;
-use crate::raft::storage::machine::Applied;
+use crate::raft::storage::applied::Applied;
 use crate::runtime::{self, Instant, watch};
 
 /// Maximum number of waiting reads. Further reads are refused as overloaded.
@@ -173,7 +173,7 @@ impl Confirmer {
     async fn read_index(&self, deadline: Instant) -> Option<u64> {
         #[cfg(feature = "sim")]
         if plant::is(Plant::ReadWithoutQuorum) {
-            return Some(crate::raft::storage::machine::applied_index(&self.applied.state()));
+            return Some(crate::raft::storage::applied::applied_index(&self.applied.state()));
         }
         let began = runtime::now();
         let confirmed = async {

@@ -17,7 +17,7 @@ use holdfast_machine::{State, objects, removal, sessions};
 use super::leadership::{Epoch, Lead, Leader};
 use super::propose::Proposer;
 use crate::raft::Raft;
-use crate::raft::storage::machine::Applied;
+use crate::raft::storage::applied::Applied;
 use crate::runtime::{self, watch};
 use crate::store::StateStore;
 

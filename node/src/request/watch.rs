@@ -12,7 +12,7 @@ use holdfast_machine::Event;
 
 use crate::raft::history::Run;
 use crate::raft::history::watchers::{Filter, Watcher};
-use crate::raft::storage::machine::Applied;
+use crate::raft::storage::applied::Applied;
 use crate::runtime;
 
 /// Approximate size of the changes that a watch returns at once, in bytes. Large enough to use network frames
@@ -42,7 +42,7 @@ pub(crate) enum Step {
 impl Watch {
     /// Starts a watch after `cursor`, for the events that match any of the filters. There must be at least one filter.
     pub(crate) fn new(applied: &Arc<Applied>, filters: Vec<Filter>, cursor: u64) -> Watch {
-        let watcher = applied.history_mut().watch(filters, cursor);
+        let watcher = applied.add_watcher(filters, cursor);
         Watch { applied: Arc::clone(applied), watcher, cursor }
     }
 
@@ -71,14 +71,15 @@ impl Watch {
 
     /// The next step, or `None` if no step is available without waiting.
     fn look(&mut self) -> Option<Step> {
-        let history = self.applied.history();
-        let run = match history.read(&self.watcher, self.cursor, STEP_BYTES_MAX) {
+        let (read, has_ended) =
+            self.applied.changes_for(&self.watcher, self.cursor, STEP_BYTES_MAX);
+        let run = match read {
             Ok(run) => run,
             Err(oldest) => return Some(Step::Compacted { oldest }),
         };
         self.cursor = self.cursor.max(run.through);
         match run.revisions.is_empty() {
-            true => history.has_ended().then_some(Step::Stopping),
+            true => has_ended.then_some(Step::Stopping),
             false => Some(Step::Changes(run)),
         }
     }
@@ -86,6 +87,6 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.applied.history_mut().unwatch(&self.watcher);
+        self.applied.remove_watcher(&self.watcher);
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::disk::{DataDir, Kept};
 use super::world::World;
-use crate::raft::storage::machine::{applied_index, snapshot_meta};
+use crate::raft::storage::applied::applied_index;
+use crate::raft::storage::machine::snapshot_meta;
 use crate::runtime::locked;
 
 /// A simulated disk that is not currently installed in any machine.

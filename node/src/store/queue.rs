@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -83,12 +83,7 @@ impl<J> Queue<J> {
     /// Adds a job, blocking until the unfinished jobs total less than `bytes_max` bytes. Wakes the writer only if it
     /// sleeps without a timeout, or if a quarter of `bytes_max` is queued.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
-        let mut inner = locked(&self.inner);
-        while inner.bytes >= bytes_max && !inner.closed {
-            inner.full_since.get_or_insert_with(Instant::now);
-            inner = self.emptied.wait(inner).unwrap_or_else(PoisonError::into_inner);
-        }
-        inner.full_since = None;
+        let mut inner = self.with_room(bytes_max);
         let wakes = !inner.has_timer || inner.bytes + bytes >= bytes_max / 4;
         inner.add(job, bytes, wakes)?;
         drop(inner);
@@ -96,6 +91,21 @@ impl<J> Queue<J> {
             self.filled.notify_one();
         }
         Ok(())
+    }
+
+    /// Blocks as long as [`Queue::push_bounded`] would.
+    pub(super) fn wait_for_room(&self, bytes_max: usize) {
+        drop(self.with_room(bytes_max));
+    }
+
+    fn with_room(&self, bytes_max: usize) -> MutexGuard<'_, Inner<J>> {
+        let mut inner = locked(&self.inner);
+        while inner.bytes >= bytes_max && !inner.closed {
+            inner.full_since.get_or_insert_with(Instant::now);
+            inner = self.emptied.wait(inner).unwrap_or_else(PoisonError::into_inner);
+        }
+        inner.full_since = None;
+        inner
     }
 
     /// Whether [`Queue::push_bounded`] would wait now.
@@ -110,7 +120,7 @@ impl<J> Queue<J> {
         inner.taken_since.or(inner.urgent_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// How long [`Queue::push_bounded`] has been waiting; zero if it is not waiting.
+    /// How long a producer has been waiting for room; zero if none is waiting.
     pub(super) fn full_for(&self) -> Duration {
         locked(&self.inner).full_since.map_or(Duration::ZERO, |since| since.elapsed())
     }

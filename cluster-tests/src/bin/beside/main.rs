@@ -42,6 +42,8 @@ enum Kind {
     Updates(u64),
     /// The put rate of this many clients, while other keys are being watched.
     Watches(Clients),
+    /// The latency of one reader beside this many writers.
+    BusyGet(Clients),
     /// The rate of a workload with this many clients.
     Rate(Workload, Clients),
 }
@@ -49,7 +51,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 26] = [
+const ROWS: [Row; 27] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock hand-over", Kind::Lock),
@@ -69,6 +71,7 @@ const ROWS: [Row; 26] = [
     ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(256))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
+    ("get-busy", "get beside writers", Kind::BusyGet(Clients::sharing(64))),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
     ("add", "add to one number", Kind::Rate(Workload::Add, Clients::apart(64))),
     ("load", "load of a million keys", Kind::Load),
@@ -102,7 +105,9 @@ async fn main() -> anyhow::Result<()> {
     println!("|---|---|---|---|---|");
     for &(_, title, kind) in &plan.rows {
         let title = match kind {
-            Kind::Watches(clients) | Kind::Rate(_, clients) => format!("{title}, {clients}"),
+            Kind::Watches(clients) | Kind::BusyGet(clients) | Kind::Rate(_, clients) => {
+                format!("{title}, {clients}")
+            }
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
             Kind::Updates(_) | Kind::Restart => title.to_owned(),
@@ -212,6 +217,7 @@ async fn measure(
         Kind::Join => load::join(system).await,
         Kind::Overwrites => load::overwrites(system).await,
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
+        Kind::BusyGet(writers) => rates::get_beside(system, writers, round, duration).await,
         Kind::Rate(workload, clients) => {
             rates::rate(system, workload, clients, round, duration).await
         }

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use holdfast_cluster_tests::cpu_time;
+use holdfast_cluster_tests::{Percentiles, cpu_time};
 use tokio::task::JoinSet;
 
-use crate::figure::{Figure, Unit};
+use crate::figure::{Figure, Unit, millis};
 use crate::system::{Caller, NODES, System, key, value};
 
 /// Number of keys per client. Each client cycles through its keys.
@@ -119,6 +119,29 @@ pub(crate) async fn with_watches(
         Unit::PerSecond.figure("rate", with),
         Unit::Factor.figure("of the rate without", with / without),
     ])
+}
+
+/// Measures the latency of one reader, while other clients put random keys.
+pub(crate) async fn get_beside(
+    system: &System,
+    writers: Clients,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let mut reader = Clients::apart(1).connect(system).await?.remove(0);
+    let read = async {
+        tokio::time::sleep(WARM_UP).await;
+        let (began, mut took) = (Instant::now(), Vec::new());
+        while began.elapsed() < duration {
+            let asked = Instant::now();
+            call(&mut reader, Workload::Get, 0, 0).await?;
+            took.push(asked.elapsed());
+        }
+        Ok(Percentiles::of(took))
+    };
+    let (took, _) =
+        tokio::try_join!(read, measure(system, Workload::PutNew, writers, round, duration))?;
+    Ok(vec![Unit::Millis.figure("99th percentile", millis(took.p99()))])
 }
 
 /// Opens `count` watches, spread over the nodes, on keys that are never written.

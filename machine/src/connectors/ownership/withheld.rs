@@ -69,7 +69,7 @@ fn step(
     wall_ms: u64,
     run: impl FnOnce(&mut Txn<'_>) -> Result<(), Stop>,
 ) -> Result<(), Fault> {
-    let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
+    let made = &mut Made::default();
     let (what, id) = ("an old claim is refused at revision", state.header().revision);
     state.step(wall_ms, Kind::Write, made, run)?.map_err(|_| Fault::Contradiction { what, id })
 }

@@ -18,7 +18,7 @@ use crate::grpc::call::{Call, Result, or_default};
 use crate::grpc::connector::unexpected;
 use crate::monitoring::namespaces;
 use crate::monitoring::words::millis;
-use crate::raft::storage::machine::applied_index;
+use crate::raft::storage::applied::applied_index;
 use crate::raft::types::Member;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;

@@ -56,7 +56,7 @@ pub(super) async fn list_removed_objects(
     // The state is read first, so that the history has each removal that ends in between.
     let (state, wanted) = (call.read(None).await?, namespace(request.namespace));
     let (node, cursor) = (&call.node, request.from_revision.saturating_sub(1));
-    let run = node.applied.history().behind(cursor, usize::MAX).map_err(|oldest| {
+    let run = node.applied.changes_behind(cursor, usize::MAX).map_err(|oldest| {
         // Another node may have them, such as the one that serves the watch.
         Status::unavailable(format!("this node has no changes before revision {oldest}"))
     })?;

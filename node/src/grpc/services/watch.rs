@@ -56,7 +56,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
         from => from - 1,
     };
     // If the requested changes were already discarded, fail before responding, so that the client tries another node.
-    let kept = node.applied.history().behind(cursor, 0);
+    let kept = node.applied.changes_behind(cursor, 0);
     kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
     let from = ids.check(&call, &namespace, cursor).await?;
     Ok(feed::stream(call.node, "watch", |feed| async move {

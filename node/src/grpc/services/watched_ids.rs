@@ -60,7 +60,7 @@ impl WatchedIds {
         let Some(id) = self.first_gone(call, &state, namespace)? else {
             return Ok(cursor.min(revision));
         };
-        let run = node.applied.history().behind(cursor, usize::MAX);
+        let run = node.applied.changes_behind(cursor, usize::MAX);
         let run = run.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
         let ends =
             |event: &Event| event.namespace() == &**namespace && self.removed_by(event).is_some();

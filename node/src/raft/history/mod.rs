@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 #[cfg(feature = "sim")]
 use holdfast_machine::plant::{self, Plant};
-use holdfast_machine::{Change, Event, Fault, State, changesources, masters, removal};
+use holdfast_machine::{Change, Event, Fault, changesources, masters};
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
@@ -159,9 +159,14 @@ impl History {
         self.watchers.count()
     }
 
-    /// Appends the changes that led from the state `before` to `revision`, and returns the watchers to wake.
-    pub(crate) fn append(&mut self, before: &State, changes: Vec<Change>, revision: u64) -> Marked {
-        let mut last_rows = removal::last_rows(before, &changes).into_iter().peekable();
+    /// Appends the changes up to `revision`, with the last rows of what they remove. Returns the watchers to wake.
+    pub(crate) fn append(
+        &mut self,
+        changes: Vec<Change>,
+        last_rows: Vec<Change>,
+        revision: u64,
+    ) -> Marked {
+        let mut last_rows = last_rows.into_iter().peekable();
         for change in changes.into_iter().filter(Change::is_event) {
             #[cfg(feature = "sim")]
             if plant::is(Plant::SkipEvent) && change.revision % 50 == 0 {
@@ -289,9 +294,11 @@ mod tests {
             let index = self.state.header().applied.map_or(0, |at| at.index + 1);
             let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
             let at = LogPosition { term: 1, index };
-            let before = self.state.clone();
-            let applied = self.state.apply(at, Payload::Batch(&entry)).expect("it is in order");
-            self.history.append(&before, applied.changes, self.state.header().revision).wake();
+            let (applied, last_rows) = self
+                .state
+                .apply_with_last_rows(at, Payload::Batch(&entry))
+                .expect("it is in order");
+            self.history.append(applied.changes, last_rows, self.state.header().revision).wake();
         }
 
         fn create_object(&mut self, seq: u64) {

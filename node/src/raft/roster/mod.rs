@@ -38,7 +38,7 @@ use holdfast_proto::peer;
 
 use super::peer::Own;
 use super::replication::notices::Notices;
-use super::storage::machine::Applied;
+use super::storage::applied::Applied;
 use super::types::Member;
 use crate::runtime::watch;
 use crate::store::DataDir;

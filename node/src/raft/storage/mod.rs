@@ -1,5 +1,6 @@
 //! openraft's log storage and state machine, on top of `store`.
 
+pub(crate) mod applied;
 pub(crate) mod image;
 pub(crate) mod log;
 pub(crate) mod machine;

@@ -2,7 +2,7 @@
 
 use holdfast_machine::State;
 
-use super::machine::applied_index;
+use super::applied::applied_index;
 use crate::store::{DataDir, LogStart, LogStore, StoreError};
 
 /// Opens the log of a directory whose stored state is `state`. Blocks.

@@ -12,9 +12,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftTypeConfig, StorageError};
 
+use super::applied::applied_index;
 use super::image::Image;
 use super::log::Log;
-use super::machine::{SnapshotBuilder, StateMachine, applied_index, load_state};
+use super::machine::{SnapshotBuilder, StateMachine, load_state};
 use crate::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::{DataDir, LogStore, StateStore};
 

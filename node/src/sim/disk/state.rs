@@ -80,6 +80,8 @@ impl StateStore {
         false
     }
 
+    pub(crate) fn wait_for_room(&self) {}
+
     /// Always false, for the same reason.
     pub(crate) fn is_behind(&self) -> bool {
         false

@@ -200,6 +200,11 @@ impl StateStore {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
     }
 
+    /// Blocks until the next [`StateStore::write`] will not.
+    pub(crate) fn wait_for_room(&self) {
+        self.0.shared.queue.wait_for_room(QUEUE_BYTES_MAX);
+    }
+
     /// Whether the queue is half full, so that bulk work should wait.
     pub(crate) fn is_behind(&self) -> bool {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX / 2)

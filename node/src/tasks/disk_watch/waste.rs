@@ -4,7 +4,7 @@ use std::io;
 
 use holdfast_machine::{State, objects};
 
-use crate::raft::storage::machine::applied_index;
+use crate::raft::storage::applied::applied_index;
 use crate::request::node::Node;
 use crate::request::quota::Space;
 use crate::store::space::{self, Footprint};

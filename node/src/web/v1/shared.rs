@@ -17,7 +17,7 @@ use holdfast_machine::State;
 
 use super::call::Call;
 use super::error::{Error, Result};
-use crate::raft::storage::machine::applied_index;
+use crate::raft::storage::applied::applied_index;
 use crate::request::node::Node;
 use crate::runtime::locked;
 
