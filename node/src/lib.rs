@@ -76,8 +76,8 @@ mod store {
     pub(crate) mod space;
 
     pub(crate) use crate::sim::disk::{
-        Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row, RowChange,
-        StateStore, StoreError, sync,
+        BodyChange, Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row,
+        RowChange, StateStore, StoreError, sync,
     };
 }
 
