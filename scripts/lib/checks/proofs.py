@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from checks import comparison, runs, sentences
-from checks.sources import check_names, fingerprint
+from checks.sources import check_names, fingerprint, names_proofs
 
 FILE = Path(".config/proofs.toml")
 FIGURES = Path("docs/figures.json")
@@ -64,11 +64,13 @@ class Proofs:
                 yield f"{name:<24}never run"
             elif not last["passed"]:
                 yield f"{name:<24}failed on {last['commit']}"
+            elif not set(self._promised(name)) <= set(last["promises"]):
+                yield f"{name:<24}a promise changed since {last['commit']}"
             elif last["fingerprint"] != fingerprint(self._sources(part)):
                 yield f"{name:<24}changed since {last['commit']}"
 
     def begin(self, name: str) -> list[str]:
-        """Plans a part, notes the code that it runs on, and returns its steps as shell commands."""
+        """Plans a part, notes its code and promises, and returns its steps as shell commands."""
         if name not in self._parts:
             print(f"prove: there is no part {name!r}; the parts are:", file=sys.stderr)
             print(*self.listing(), sep="\n", file=sys.stderr)
@@ -80,8 +82,8 @@ class Proofs:
         sources = self._sources(part)
         modified = "-modified" if _git("status", "--porcelain", "--", *sources) else ""
         commit = _git("rev-parse", "--short=8", "HEAD") + modified
-        code = {"commit": commit, "fingerprint": fingerprint(sources)}
-        runs.file_of("part").write_text(json.dumps(code))
+        code = {"commit": commit, "release": _release(), "fingerprint": fingerprint(sources)}
+        runs.file_of("part").write_text(json.dumps({**code, "promises": self._promised(name)}))
 
         tests = [test.split(" ", 1) for test in part.tests]
         steps = [step for runner, step in _RUST_STEPS.items() if runner in dict(tests)]
@@ -122,12 +124,19 @@ class Proofs:
             _write(file, text)
 
     def check(self) -> None:
-        """Exits if the file names something that does not exist, or if the page is out of date."""
+        """Exits if the file does not fit the tests, or if the page is out of date."""
         for part in self._parts.values():
             check_names(FILE, part.tests, self._sources(part))
+        for promise in self._file["promises"]:
+            if "ci" not in promise and names_proofs(promise["how"]):
+                what = f"CI leaves out tests in the files of {promise['promise']!r}"
+                sys.exit(f'{FILE}: {what}; set its ci to "yes", "partly" or "no"')
         for file, text in self._generated():
             if not file.exists() or file.read_text() != text:
                 sys.exit(f"{file} is out of date; scripts/prove --page generates it")
+
+    def _promised(self, name: str) -> list[str]:
+        return [one["promise"] for one in self._file["promises"] if one["part"] == name]
 
     def _sources(self, part: Part) -> list[str]:
         """The part's sources, and the folders of its tests."""
@@ -152,10 +161,11 @@ class Proofs:
         for promise in self._file["promises"]:
             if promise["section"] != section:
                 section = promise["section"]
-                lines += _heading(section, "promise", "result", "test", "part and commit")
-            result, commit = self._found(promise)
-            origin = f"`{promise['part']}` {commit}".strip()
-            lines.append(_row(promise["promise"], result, promise["how"], origin))
+                lines += _heading(section, "promise", "result", "test", "in CI", "part and release")
+            result, code = self._found(promise)
+            origin = f"`{promise['part']}` {code}".strip()
+            in_ci = promise.get("ci", "yes" if self._parts[promise["part"]].tests else "no")
+            lines.append(_row(promise["promise"], result, promise["how"], in_ci, origin))
         for promise in self._file["promises"]:
             if "beside" in promise:
                 lines += self._comparison(promise)
@@ -165,24 +175,26 @@ class Proofs:
             if last:
                 verdict = "passed" if last["passed"] else "**failed**"
                 text = f"{verdict} in {last['seconds'] / 60:.0f} min on {last['date']}: "
-                text += f"{last['commit']}, {last['machine']}"
+                text += f"{_code(last)}, {last['machine']}"
             lines.append(_row(f"`{part.name}`", part.about, text))
         return "\n".join(lines) + "\n"
 
     def _found(self, promise: dict[str, Any]) -> tuple[str, str]:
-        """The result of a promise, and the commit that it is from."""
+        """The result of a promise, and the code that it is from."""
         last = self._figures["parts"].get(promise["part"])
         if last and not last["passed"]:
-            return "**The part failed.**", last["commit"]
+            return "**The part failed.**", _code(last)
         if last and (found := _matching(promise, last["figures"])):
-            return _result(promise, found), last["commit"]
+            if promise["promise"] not in last["promises"]:
+                return "Not measured since the promise changed.", ""
+            return _result(promise, found), _code(last)
         return "Not measured at full count.", ""
 
     def _rows(self, promise: dict[str, Any]) -> list[comparison.Row]:
         """The rows of a promise whose figures come from ``scripts/bench --beside``."""
         last = self._figures["parts"].get(promise["part"])
-        lines = _matching(promise, last["figures"]) if last and last["passed"] else []
-        return comparison.rows(lines)
+        is_proved = last and last["passed"] and promise["promise"] in last["promises"]
+        return comparison.rows(_matching(promise, last["figures"]) if is_proved else [])
 
     def _comparison(self, promise: dict[str, Any]) -> Iterator[str]:
         if not (rows := self._rows(promise)):
@@ -191,6 +203,17 @@ class Proofs:
         title, *head = _heading(f"Beside {other}", "what is measured", "Holdfast", other, "ratio")
         yield from [title, f"![Holdfast beside {other}](beside-{other}.svg)\n", _RATIOS, *head]
         yield from (_row(*map(_escape, row.cells())) for row in rows)
+
+
+def _release() -> str:
+    """The working tree's place among the releases. A release contains its runs, so it is later."""
+    version = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
+    has_moved_on = "## Unreleased" in Path("CHANGELOG.md").read_text().splitlines()
+    return f"after {version}" if has_moved_on else f"{version} candidate"
+
+
+def _code(run: dict[str, Any]) -> str:
+    return f"{run['release']} ({run['commit']})"
 
 
 def _matching(promise: dict[str, Any], figures: dict[str, list[str]]) -> list[str]:

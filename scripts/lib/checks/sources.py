@@ -29,6 +29,16 @@ def check_names(file: Path, prefixes: Iterable[str], sources: Iterable[str]) -> 
         sys.exit("\n".join(f"{file}: nothing matches {name!r}" for name in wrong))
 
 
+def names_proofs(text: str) -> bool:
+    """Whether a file or folder of tests that the text names has a test that CI leaves out."""
+    names = re.findall(r"`(\w+/[\w/.*]+)`", text)
+    tiers = [tier for root in ("cluster-tests", "python") for tier in Path(root).glob("tests/*/")]
+    paths = [path for tier in tiers for name in names for path in tier.glob(name)]
+    files = (file for path in paths for file in (path, *path.rglob("*")))
+    texts = (file.read_text() for file in files if file.suffix in (".rs", ".py"))
+    return any(re.search(r"#\[ignore|mark\.(full|timed)", text) for text in texts)
+
+
 def _exists(prefix: str) -> bool:
     runner, _, name = prefix.partition(" ")
     module, _, test = name.rpartition("::")

@@ -20,6 +20,7 @@ promises = [{ section = "Disks", promise = "No loss", how = "", part = "cuts", f
 def commit(checkout):
     checkout.write({".config/proofs.toml": PROOFS, "store": "1"})
     checkout.write({"docs/figures.json": json.dumps({"parts": {}})})
+    checkout.write({"Cargo.toml": 'workspace.package.version = "1.2.0"', "CHANGELOG.md": ""})
     git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
     checkout.run("sh", "-c", f"git init && git add store && {git} commit -m first")
     return checkout.run("git", "rev-parse", "--short=8", "HEAD").strip()
@@ -37,12 +38,51 @@ def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
     assert "| Not measured at full count. |" in checkout.read("docs/proofs.md")
     assert "never run" in checkout.checks("stale")
     page = prove(checkout, "cut\t20 | 20\nother\t1\n")
-    assert f"| cut: 20 \\| 20 |  | `cuts` {commit} |" in page
+    assert f"| cut: 20 \\| 20 |  | no | `cuts` 1.2.0 candidate ({commit}) |" in page
     assert checkout.checks("stale") == checkout.checks("verify") == ""
     checkout.write({"store": "2", "docs/proofs.md": page.replace("20", "21")})
     assert f"changed since {commit}" in checkout.checks("stale")
     assert "out of date" in checkout.checks("verify", code=1)
     assert f"{commit}-modified" in prove(checkout, "cut\t20\n")
+
+
+@pytest.mark.parametrize("more", ["", ', beside = "etcd"'])
+def test_changed_promise_loses_its_figure_until_the_next_run(checkout, commit, more):
+    proofs = PROOFS.replace('"cut" ', f'"beside"{more} ')
+    figures = "beside etcd, put\t4 ms against 2 ms; ratio 2\n"
+    checkout.write({".config/proofs.toml": proofs})
+    assert "4 ms" in prove(checkout, figures)
+    checkout.write({".config/proofs.toml": proofs.replace("No loss", "No loss on XFS")})
+    checkout.checks("page")
+    page = checkout.read("docs/proofs.md")
+    assert "| Not measured since the promise changed. |" in page
+    assert "4 ms" not in page
+    assert f"a promise changed since {commit}" in checkout.checks("stale")
+    assert "4 ms" in prove(checkout, figures)
+
+
+def test_row_keeps_the_release_that_was_measured(checkout, commit):
+    checkout.write({"CHANGELOG.md": "## Unreleased\n"})
+    assert f"`cuts` after 1.2.0 ({commit}) |" in prove(checkout, "cut\t20\n")
+    checkout.write({"Cargo.toml": 'workspace.package.version = "1.3.0"', "CHANGELOG.md": ""})
+    assert checkout.checks("verify") == ""
+
+
+@pytest.mark.usefixtures("commit")
+@pytest.mark.parametrize(
+    ("file", "mark"),
+    [
+        ("cluster-tests/tests/system/disks/cuts/mod.rs", "#[ignore]"),
+        ("python/tests/system/disks/cuts/test_a.py", "@pytest.mark.full"),
+    ],
+)
+def test_row_must_say_whether_ci_runs_it_if_ci_leaves_out_one_of_its_tests(checkout, file, mark):
+    proofs = PROOFS.replace('how = ""', 'how = "`disks/cuts`"')
+    checkout.write({".config/proofs.toml": proofs, file: mark})
+    assert "set its ci" in checkout.checks("verify", code=1)
+    checkout.write({".config/proofs.toml": proofs.replace("how =", 'ci = "partly", how =')})
+    assert "| `disks/cuts` | partly |" in prove(checkout, "cut\t20\n")
+    assert checkout.checks("verify") == ""
 
 
 @pytest.mark.usefixtures("commit")
@@ -84,7 +124,7 @@ def test_benchmark_gets_a_table_and_a_chart_only_if_it_passed(checkout):
 @pytest.mark.parametrize(("figures", "verdict"), [("cut\t19\n", ""), ("renamed\t20\n", "passed")])
 def test_failure_or_missing_figure_proves_nothing(checkout, commit, figures, verdict):
     page = prove(checkout, figures, verdict, code=1)
-    assert f"| **The part failed.** |  | `cuts` {commit} |" in page
+    assert f"| **The part failed.** |  | no | `cuts` 1.2.0 candidate ({commit}) |" in page
     assert f"failed on {commit}" in checkout.checks("stale")
 
 
