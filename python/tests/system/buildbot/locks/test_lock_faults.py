@@ -16,8 +16,6 @@ from tests.support.cluster import QUICK_ELECTIONS, run_cluster
 from tests.support.scale import HANG, bound, report
 from tests.system.buildbot.shared.farm import GRACE, LEASE, RETRY, SUCCESS
 
-pytestmark = pytest.mark.full
-
 BUILDS = 50
 
 
@@ -37,6 +35,27 @@ def retried(farm, host):
     return farm.column(query, id=host.id, results=RETRY)
 
 
+def test_slots_of_a_killed_master_go_to_another_only_after_the_grace(new_farm):
+    with new_farm(a={"has_lock": True}, b={"has_lock": True}) as farm:
+        killed, other = farm.hosts
+        (farm.path / "seconds").write_text("0")
+        farm.start(killed)
+        with farm.holding("worker-a"), farm.cluster.client(namespace=farm.namespace) as client:
+            for nth in range(3):
+                killed.hook(f"r{nth}", project=f"locked-{nth}")
+            farm.wait(lambda: len(farm.lines("entered")) == 2, "two builds are inside")
+            farm.start(other)
+            farm.wait(lambda: len(client.locks.get("two").waiters) == 2, "both masters queue")
+            since = killed.kill()
+            farm.wait(lambda: len(farm.lines("entered")) > 2, "the next build enters")
+            assert now() - since >= GRACE
+        farm.check()
+        assert {place for _, place in farm.lines("entered")} == {1, 2}
+        assert len(retried(farm, killed)) == 2
+        assert all(farm.results(f"r{nth}")[-1] == SUCCESS for nth in range(3))
+
+
+@pytest.mark.full
 @pytest.mark.timeout(10 * HANG)
 def test_never_more_than_two_builds_are_inside(new_farm):
     options = {"has_lock": True, "can_be_cut": True}
@@ -87,6 +106,7 @@ def test_never_more_than_two_builds_are_inside(new_farm):
         farm.check(repeats=2)
 
 
+@pytest.mark.full
 @pytest.mark.timeout(10 * HANG)
 def test_builds_wait_while_the_cluster_is_away_and_start_when_it_is_back(new_farm):
     with (

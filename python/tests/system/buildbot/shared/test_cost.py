@@ -1,4 +1,4 @@
-"""Measures the shared layout's cost beside stock Buildbot; see docs/reference/benchmarks.md.
+"""Bounds the shared layout's cost beside stock Buildbot; see docs/reference/benchmarks.md.
 
 One master on PostgreSQL runs the same builds alternately with and without the plug-in.
 """
@@ -19,6 +19,8 @@ from tests.system.buildbot.servers import PostgreSQL, running
 from .farm import Farm
 
 BUILDS, ROUNDS, IDLE_S = 10, 3, 10
+# The bounds for one build leave a margin above the measured 1.05, 1.6 and 55. Times vary the most.
+CALLS_RATIO_MAX, SQL_TIME_RATIO_MAX, ENTRIES_MAX = 1.25, 2.5, 100
 
 # Sums the time that threads spend in database calls, including connections and commits.
 METER = """
@@ -106,5 +108,9 @@ def test_cost(site, tmp_path):
             f"{rates[0] * 1000:.1f} ms of SQL in {rates[1]:.1f} calls, "
             f"{rates[2]:.1f} log entries and {rates[3] * 1000:.0f} CPU-ms in the cluster",
         )
-    ratio = per_build["Holdfast"][0] / per_build["stock"][0]
-    report("shared database: SQL time of a build beside stock", f"{ratio:.2f}")
+    sql, calls, writes, _ = per_build["Holdfast"]
+    stock_sql, stock_calls, *_ = per_build["stock"]
+    report("shared database: SQL time of a build beside stock", f"{sql / stock_sql:.2f}")
+    assert 0 < calls <= CALLS_RATIO_MAX * stock_calls
+    assert 0 < sql <= SQL_TIME_RATIO_MAX * stock_sql
+    assert writes <= ENTRIES_MAX
