@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use crate::skip::skip;
+use crate::skip::{record, skip};
 
 /// Returns the path of the `holdfast` binary under test: the one that the environment names, or that of this source.
 ///
@@ -50,7 +50,8 @@ fn workspace() -> &'static Path {
 }
 
 /// Returns the path of the `holdfast` binary that `scripts/releases` provides for the release at `commit`. If the
-/// binary is missing, this function [`skip`]s the test and returns `None`.
+/// binary is missing, this function [`skip`]s the test and returns `None`. With
+/// `HOLDFAST_RELEASES_OPTIONAL=true`, that skip is allowed in CI too.
 pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
     let own = std::env::current_exe()?;
     // The test executable is TARGET/PROFILE/deps/NAME.
@@ -59,8 +60,10 @@ pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
     if path.is_file() {
         return Ok(Some(path));
     }
-    skip(&format!("the release {commit} is missing; scripts/releases --build makes it"))
-        .map(|()| None)
+    let why = format!("the release {commit} is missing; scripts/releases --build makes it");
+    let is_optional = std::env::var("HOLDFAST_RELEASES_OPTIONAL").is_ok_and(|is| is == "true");
+    let skipped = if is_optional { record(&why) } else { skip(&why) };
+    skipped.map(|()| None)
 }
 
 /// Returns the path of `holdfast-stand-in`, the test program that plays a master.

@@ -15,6 +15,11 @@ use anyhow::{Context as _, ensure};
 pub fn skip(why: &str) -> anyhow::Result<()> {
     let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
     ensure!(!is_ci, "{why}; under CI=true no test may be skipped");
+    record(why)
+}
+
+/// Reports a skip like [`skip`], but also under `CI=true`.
+pub(crate) fn record(why: &str) -> anyhow::Result<()> {
     let thread = std::thread::current();
     let test = std::env::var("NEXTEST_TEST_NAME");
     let test = test.as_deref().ok().or(thread.name()).unwrap_or("a test");

@@ -28,8 +28,8 @@ HTML_ANCHOR = re.compile(r'<a (?:id|name)="([^"]+)"')
 
 
 def main() -> int:
-    """Checks the files that git tracks or would track."""
-    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.md"]
+    """Checks the files that git does not ignore, also outside a repository."""
+    command = ["git", "grep", "--no-index", "--exclude-standard", "-lz", "", "--", "*.md"]
     names = subprocess.check_output(command, cwd=ROOT, encoding="utf-8").split("\0")
     pages = [ROOT / name for name in names if (ROOT / name).is_file()]
     broken = [line for page in pages for line in broken_links(page)]

@@ -50,5 +50,6 @@ def _exists(prefix: str) -> bool:
         files = filter(Path.exists, (path.with_suffix(".rs"), path / "mod.rs", path / "main.rs"))
         return any(not test or f"fn {test}" in file.read_text() for file in files)
     words = re.findall(r"\w+", name)
-    grep = ["git", "grep", "-qE", f"(fn|mod) {words[-1] if words else ''}", "--", "*.rs"]
+    item = f"(fn|mod) {words[-1] if words else ''}"
+    grep = ["git", "grep", "--no-index", "--exclude-standard", "-qE", item, "--", "*.rs"]
     return runner in ("unit", "doc", "sim") and subprocess.call(grep) == 0

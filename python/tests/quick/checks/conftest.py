@@ -49,6 +49,12 @@ class Checkout:
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    def commit(self, path):
+        """Makes it a git repository with one commit, whose hash it returns."""
+        git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
+        self.run("sh", "-c", f"git init && git add {path} && {git} commit -m first")
+        return self.run("git", "rev-parse", "--short=8", "HEAD").strip()
+
     def checks(self, *arguments, **more):
         return self.run(sys.executable, ROOT / "scripts/lib/run_checks.py", *arguments, **more)
 

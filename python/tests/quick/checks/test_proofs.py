@@ -21,9 +21,7 @@ def commit(checkout):
     checkout.write({".config/proofs.toml": PROOFS, "store": "1"})
     checkout.write({"docs/figures.json": json.dumps({"parts": {}})})
     checkout.write({"Cargo.toml": 'workspace.package.version = "1.2.0"', "CHANGELOG.md": ""})
-    git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
-    checkout.run("sh", "-c", f"git init && git add store && {git} commit -m first")
-    return checkout.run("git", "rev-parse", "--short=8", "HEAD").strip()
+    return checkout.commit("store")
 
 
 def prove(checkout, figures, verdict="passed", code=0):
@@ -134,3 +132,13 @@ def test_renamed_test_of_a_part_is_noticed(checkout):
     proofs = PROOFS.replace('commands = ["true"]', f'tests = ["{test}"]')
     checkout.write({".config/proofs.toml": proofs, "python/test_a.py": "def test_tiny(): pass"})
     assert f"nothing matches {test!r}" in checkout.checks("verify", code=1)
+
+
+def test_rust_tests_are_found_without_a_git_history(checkout):
+    proofs = PROOFS.replace('commands = ["true"]', 'tests = ["sim small"]')
+    checkout.write({".config/proofs.toml": proofs, "docs/figures.json": '{"parts": {}}'})
+    checkout.write({"store": "1", ".gitignore": "/target", "target/a.rs": "fn small() {}"})
+    checkout.checks("page")
+    assert "nothing matches 'sim small'" in checkout.checks("verify", code=1)
+    checkout.write({"sim/a.rs": "fn small() {}"})
+    assert checkout.checks("verify") == ""

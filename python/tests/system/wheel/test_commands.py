@@ -30,6 +30,17 @@ def install_from_source(environment: Environment, source: str, directory: pathli
     environment.pip("install", *options, stored, source, PYTHONPATH=LIBRARIES, **variables)
 
 
+def repository(spare: pathlib.Path) -> pathlib.Path:
+    """This git repository. In an unpacked archive, a new one at ``spare`` with the same files."""
+    if (ROOT / ".git").exists():
+        return ROOT
+    git = ["git", f"--git-dir={spare}", f"--work-tree={ROOT}"]
+    git += ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+    for step in (["init", "-q"], ["add", "."], ["commit", "-q", "--no-gpg-sign", "-m", "all"]):
+        subprocess.run([*git, *step], cwd=ROOT, check=True)
+    return spare
+
+
 def test_pip_builds_an_optimised_server(tmp_path: pathlib.Path) -> None:
     """``pip install ./python`` asks cargo for the packaging profile, not the test profile."""
     environment = Environment(tmp_path / "environment", tmp_path)
@@ -48,10 +59,9 @@ def test_commands_run(source: str, tmp_path: pathlib.Path, request: pytest.Fixtu
     before = set(programs.iterdir())
     if source == "wheel":
         environment.install("--no-deps", "--no-compile")
-    elif (ROOT / ".git").exists():
-        install_from_source(environment, f"git+file://{ROOT}#subdirectory=python", tmp_path)
     else:
-        pytest.skip("this is not a clone of the repository")
+        url = f"git+file://{repository(tmp_path / 'repository')}#subdirectory=python"
+        install_from_source(environment, url, tmp_path)
     commands = {path.name for path in set(programs.iterdir()) - before}
     assert commands == SAID.keys()
     for command, (status, said) in SAID.items():
