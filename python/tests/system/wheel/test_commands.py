@@ -30,15 +30,16 @@ def install_from_source(environment: Environment, source: str, directory: pathli
     environment.pip("install", *options, stored, source, PYTHONPATH=LIBRARIES, **variables)
 
 
-def repository(spare: pathlib.Path) -> pathlib.Path:
-    """This git repository. In an unpacked archive, a new one at ``spare`` with the same files."""
-    if (ROOT / ".git").exists():
-        return ROOT
-    git = ["git", f"--git-dir={spare}", f"--work-tree={ROOT}"]
+def repository(path: pathlib.Path) -> pathlib.Path:
+    """Makes a git repository of this source at ``path``.
+
+    An archive has no repository, and pip's partial clone of a shallow one never ends (git 2.47).
+    """
+    git = ["git", f"--git-dir={path}", f"--work-tree={ROOT}"]
     git += ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for step in (["init", "-q"], ["add", "."], ["commit", "-q", "--no-gpg-sign", "-m", "all"]):
         subprocess.run([*git, *step], cwd=ROOT, check=True)
-    return spare
+    return path
 
 
 def test_pip_builds_an_optimised_server(tmp_path: pathlib.Path) -> None:
