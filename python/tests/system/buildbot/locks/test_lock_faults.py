@@ -48,7 +48,7 @@ def test_slots_of_a_killed_master_go_to_another_only_after_the_grace(new_farm):
             farm.wait(lambda: len(client.locks.get("two").waiters) == 2, "both masters queue")
             since = killed.kill()
             farm.wait(lambda: len(farm.lines("entered")) > 2, "the next build enters")
-            assert now() - since >= GRACE
+            assert now() - since >= GRACE + STOP_S
         farm.check()
         assert {place for _, place in farm.lines("entered")} == {1, 2}
         assert len(retried(farm, killed)) == 2

@@ -19,8 +19,8 @@ from tests.system.buildbot.servers import PostgreSQL, running
 from .farm import Farm
 
 BUILDS, ROUNDS, IDLE_S = 10, 3, 10
-# The bounds for one build leave a margin above the measured 1.05, 1.6 and 55. Times vary the most.
-CALLS_RATIO_MAX, SQL_TIME_RATIO_MAX, ENTRIES_MAX = 1.25, 2.5, 100
+# The bounds for one build leave a margin above the measured 1.05, 1.6 and 25. Times vary the most.
+CALLS_RATIO_MAX, SQL_TIME_RATIO_MAX, ENTRIES_MAX = 1.25, 2.5, 60
 
 # Sums the time that threads spend in database calls, including connections and commits.
 METER = """
