@@ -58,20 +58,18 @@ def _missing(one: Name) -> str | None:
     if one.parameters is not None:
         is_there = callable(getattr(owner, one.name, None))
     else:
-        is_there = one.name in dir(owner) or one.name in _instance_attributes(owner)
+        is_there = one.name in dir(owner) or _is_set_by_a_method(owner, one.name)
     return None if is_there else _label(one)
 
 
 @functools.cache
-def _instance_attributes(kind: Any) -> set[str]:
-    """Returns the attributes that the methods of a class set."""
-    found: set[str] = set()
-    for base in getattr(kind, "__mro__", ()):
-        methods = (getattr(value, "__func__", value) for value in vars(base).values())
-        for method in filter(inspect.isfunction, methods):
-            steps = dis.get_instructions(inspect.unwrap(method))
-            found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
-    return found
+def _is_set_by_a_method(kind: Any, name: str) -> bool:
+    values = (value for base in getattr(kind, "__mro__", ()) for value in vars(base).values())
+    methods = filter(inspect.isfunction, (getattr(value, "__func__", value) for value in values))
+    bodies = (dis.Bytecode(inspect.unwrap(method)) for method in methods)
+    # Decoding every method would slow each start of a master.
+    steps = (step for body in bodies if name in body.codeobj.co_names for step in body)
+    return any(step.opname == "STORE_ATTR" and step.argval == name for step in steps)
 
 
 def _changed(one: Name) -> str | None:
