@@ -55,6 +55,10 @@ class Server:
         self.execute(self.CREATE.format(name=name))
         return name
 
+    def add_schema(self, _database, upgrade_master):
+        """Gives an empty database the tables that the function ``upgrade_master`` makes there."""
+        upgrade_master()
+
     def execute(self, statement, database=None, **values):
         """Runs one statement; returns its rows."""
         url = self.url(database or self.ADMIN)
@@ -100,6 +104,14 @@ class PostgreSQL(Server):
         # In a file, so that a benchmark can override it.
         with (self.directory / "data/postgresql.conf").open("a") as settings:
             settings.write("fsync = off\n")
+
+    def add_schema(self, database, upgrade_master):
+        """Copies the first result to later databases, which saves a start of Buildbot for each."""
+        if (self.directory / "schema").exists():
+            self.tool("pg_restore", "--single-transaction", "--dbname", database, "schema")
+        else:
+            upgrade_master()
+            self.tool("pg_dump", "--format=custom", "--file=schema", database)
 
     def tool(self, name, *arguments):
         """Runs a client program, such as ``pg_dump``, in the server's directory."""

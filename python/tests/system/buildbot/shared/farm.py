@@ -176,7 +176,8 @@ class Farm:
         self.hosts = [Host(self, name, dict(options)) for name, options in hosts.items()]
 
     def __enter__(self):
-        self.site.run("upgrade-master", str(self.hosts[0].path))
+        directory = str(self.hosts[0].path)
+        self.server.add_schema(self.database, lambda: self.site.run("upgrade-master", directory))
         return self
 
     def __exit__(self, *_):
