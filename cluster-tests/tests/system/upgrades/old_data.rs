@@ -81,9 +81,25 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
+// N7
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_82599bf_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    let Some(old) = released("82599bf")? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let mut node = Node::start(&old, dir.path(), "--form").await?;
+    node.fill().await?;
+    let contents = node.contents().await?;
+    for program in [holdfast()?, old] {
+        node.process.kill();
+        node = Node::start(&program, dir.path(), "--form").await?;
+        ensure!(node.contents().await? == contents, "{}", program.display());
+    }
+    Ok(())
+}
+
 /// The way back after the last node was upgraded, as in `docs/operating/upgrading.md`. // N7
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_release_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
+async fn a_release_with_format_3_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
     let Some(old) = released("170ce3f")? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let run_old =

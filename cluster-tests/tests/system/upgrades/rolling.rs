@@ -110,16 +110,25 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 // N7
 #[test]
 fn nodes_of_aafc371_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_from_format_3("aafc371")
+    replaced_with_a_step_back("aafc371", go_back)
 }
 
 // N7
 #[test]
 fn nodes_of_170ce3f_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_from_format_3("170ce3f")
+    replaced_with_a_step_back("170ce3f", go_back)
 }
 
-fn replaced_from_format_3(release: &str) -> anyhow::Result<()> {
+// N7. The format is the same, so a node goes back on its own directory.
+#[test]
+fn nodes_of_82599bf_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("82599bf", async |site, old| replace(site, 3, old).await)
+}
+
+fn replaced_with_a_step_back(
+    release: &str,
+    go_back: impl AsyncFn(&Site, &Path) -> anyhow::Result<()> + Send + Sync,
+) -> anyhow::Result<()> {
     let Some(old) = released(release)? else { return Ok(()) };
     machines::test(3, async |site| {
         site.machines().iter().for_each(|machine| machine.install(&old));
