@@ -33,7 +33,7 @@ from holdfast.errors import (
     Unavailable,
 )
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 """The release, as ``holdfast version`` prints it."""
 
 __all__ = [
