@@ -49,6 +49,7 @@ impl<'a> Losses<'a> {
         if self.is_whole.load(Ordering::Relaxed)
             && let Some(stopped) = nodes.iter().find(has_stopped)
         {
+            self.plan.met("an older copy stops after it has caught up");
             self.repair(*stopped, None, random);
         }
         let is_whole = self.is_whole.load(Ordering::Relaxed);
@@ -166,6 +167,9 @@ impl Repair {
                 // even if the new node is already the leader.
                 if has_caught_up && world.settled_voters(leader).contains(&id) {
                     return true;
+                }
+                if leader == id && !world.settled_voters(id).contains(&id) {
+                    self.plan.met("a new node leads before its change is complete");
                 }
             }
             sim::sleep(LOOK_EVERY).await;

@@ -21,6 +21,8 @@ const SOURCES: usize = 4;
 const FORM_MAX: Duration = Duration::from_secs(30);
 /// Time limit for the clients to finish and for the nodes to catch up, once all injected faults have ended.
 const QUIET_MAX: Duration = Duration::from_secs(30);
+/// Nodes need this long to find each other only if several of their old addresses are silent.
+const LONG_SEARCH: Duration = Duration::from_secs(3);
 /// How often the simulation checks which nodes consider themselves the leader.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -288,6 +290,9 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
             let voters = world.ids().into_iter().map(voters).collect::<Vec<_>>().join("; ");
             return Err(format!("no write since all was healed {QUIET_MAX:?} ago: {voters}"));
         }
+    }
+    if shared.recorder.lock().ended.has_old_addresses && sim::now() > healed + LONG_SEARCH {
+        plan.met(&format!("nodes with old addresses search for {:?}", sim::now() - healed));
     }
     shared.recorder.lock().ended.wrote = Some(sim::now());
     // Run a little longer, so that every client sees a healthy cluster again.

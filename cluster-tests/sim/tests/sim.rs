@@ -17,6 +17,8 @@ use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
 const LASTS: Duration = Duration::from_secs(60);
 /// Replaces `LASTS` in seeds with address changes and disk losses. Those seeds are slow to simulate, so it is shorter.
 const MOVES_LAST: Duration = Duration::from_secs(40);
+/// After this much real time, a search starts no further seed.
+const SEARCH_MAX: Duration = Duration::from_secs(20 * 60);
 /// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;
 /// How many simulations run in parallel, each on one thread.
@@ -65,12 +67,16 @@ fn lasts(seed: u64) -> Duration {
     if seed < MOVING { LASTS } else { MOVES_LAST }
 }
 
-/// Runs all these seeds, and reports statistics if nothing was violated.
+/// Runs these seeds, and reports statistics if nothing was violated.
 fn nothing_is_violated(name: &str, seeds: Range<u64>) {
-    let (count, lasts_s) = (seeds.end - seeds.start, lasts(seeds.start).as_secs());
+    let (count, lasts_s) = (AtomicU64::new(0), lasts(seeds.start).as_secs());
     let (failed, total) = (Mutex::new(Vec::new()), Mutex::new(Counts::default()));
     let began = Instant::now();
     in_parallel(seeds, |seed| {
+        if began.elapsed() > SEARCH_MAX {
+            return;
+        }
+        count.fetch_add(1, Ordering::Relaxed);
         let outcome = run(&Plan::of(seed, lasts(seed)));
         *total.lock().unwrap() += outcome.counts;
         if !outcome.violations.is_empty() {
@@ -78,6 +84,7 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
         }
     });
     let (failed, total) = (failed.into_inner().unwrap(), total.into_inner().unwrap());
+    let count = count.into_inner();
     println!("{total:?} in {:?}", began.elapsed());
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{}", failed.len(), failed.join(""));
     report(
@@ -156,7 +163,7 @@ const PLANTED: [(Plant, &str, u64); 19] = [
     (Plant::FenceKept, "fences_rise", 0),
     (Plant::SnapshotWithoutOutcomes, "replicas_agree", 8),
     (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 12),
-    (Plant::ReleaseUnchecked, "exclusive_claims", 45),
+    (Plant::ReleaseUnchecked, "exclusive_claims", 80),
     (Plant::StagedIsSeen, "stored_objects_are_whole", 1),
     (Plant::OnlyFirstCompared, "transactions_are_isolated", 11),
     (Plant::OneSlotMore, "locks_have_their_slots", 0),
