@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::TransferLeaderRequest;
+use tokio::sync::oneshot;
 
 use super::gate::Gate;
 use crate::raft::types::LeaderId;
@@ -35,17 +37,26 @@ const TRIES: u32 = 4;
 pub(crate) struct Failover(Arc<AtomicBool>);
 
 impl Failover {
-    /// Called when an append stream ends. `nonce` identifies the sending process, and `led` names the leader and term.
-    pub(crate) fn stream_ended(&self, gate: &Gate, nonce: u64, led: LeaderId) {
-        let Ok(node) = gate.node().cloned() else { return };
-        if self.0.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let is_busy = Arc::clone(&self.0);
+    /// Checks the leader when the returned value is dropped, so keep it with the leader's stream of appends. openraft
+    /// may drop a broken stream without reading its end. `nonce` identifies the sending process.
+    pub(crate) fn after_stream(
+        &self,
+        gate: &Gate,
+        nonce: u64,
+        led: LeaderId,
+    ) -> oneshot::Sender<()> {
+        let (open, ended) = oneshot::channel();
+        let (gate, is_busy) = (gate.clone(), Arc::clone(&self.0));
         runtime::spawn(async move {
-            succeed(&node, nonce, led).await;
-            is_busy.store(false, Ordering::Relaxed);
+            let _dropped = ended.await;
+            if let Ok(node) = gate.node()
+                && !is_busy.swap(true, Ordering::Relaxed)
+            {
+                succeed(node, nonce, led).await;
+                is_busy.store(false, Ordering::Relaxed);
+            }
         });
+        open
     }
 }
 
@@ -68,7 +79,10 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if vote.leader_id.term != term {
         return;
     }
-    if node.inbox.give_up_on(vote).await.is_err() {
+    // Make openraft stop waiting for the leader, by simulating a leadership transfer. Name the old leader as the target
+    // of the transfer, so that this node does not stand for election yet.
+    let release = TransferLeaderRequest::new(vote, leader, None);
+    if node.raft.handle_transfer_leader(release).await.is_err() {
         return;
     }
     node.peers.roster().candidacy.leader_ended();

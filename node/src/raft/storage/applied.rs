@@ -32,6 +32,8 @@ pub(crate) struct Applied {
     has_failed: AtomicBool,
     index: watch::Sender<u64>,
     history: RwLock<History>,
+    /// A copy of [`History::watches`].
+    watches: AtomicUsize,
     interest: Mutex<Interest>,
     digests: Mutex<Vec<(u64, [u8; 32])>>,
     pins: Pins,
@@ -62,6 +64,7 @@ impl Applied {
             state: RwLock::new(state),
             waiting: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
+            watches: AtomicUsize::new(0),
             interest: Mutex::default(),
             digests: Mutex::default(),
             pins,
@@ -144,11 +147,16 @@ impl Applied {
 
     /// Adds a watcher that starts after `cursor`.
     pub(crate) fn add_watcher(&self, filters: Vec<Filter>, cursor: u64) -> Arc<Watcher> {
-        self.history_mut().watch(filters, cursor)
+        let mut history = self.history_mut();
+        let watcher = history.watch(filters, cursor);
+        self.watches.store(history.watches(), Ordering::Relaxed);
+        watcher
     }
 
     pub(crate) fn remove_watcher(&self, watcher: &Watcher) {
-        self.history_mut().unwatch(watcher);
+        let mut history = self.history_mut();
+        history.unwatch(watcher);
+        self.watches.store(history.watches(), Ordering::Relaxed);
     }
 
     fn history(&self) -> RwLockReadGuard<'_, History> {
@@ -165,7 +173,7 @@ impl Applied {
     }
 
     pub(crate) fn watches(&self) -> usize {
-        self.history().watches()
+        self.watches.load(Ordering::Relaxed)
     }
 
     /// Whether this node's watches need the leader to announce each commit immediately.
@@ -267,7 +275,9 @@ mod tests {
                 std::thread::yield_now();
             }
             advance(&mut first);
+            let history = applied.history_mut();
             assert_eq!((applied.index(), applied.wants_notices()), (0, false));
+            drop(history);
             applied.publish(first, Vec::new(), Vec::new());
             let mut second = applied.draft(true);
             advance(&mut second);
