@@ -2,7 +2,7 @@
 //!
 //! A read is answered once a quorum has accepted an append that was sent after the read began. openraft's own record is
 //! too inexact for reads, because [`heartbeats`](crate::raft::replication::heartbeats) passes late answers to openraft
-//! as if they were new. This module matches each answer to its own append, and records that append's send time and term.
+//! as if they were new. This module matches each answer to its own append, and records its send time and term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

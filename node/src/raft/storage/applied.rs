@@ -261,7 +261,7 @@ mod tests {
 
     fn advance(draft: &mut Draft<'_>) {
         let index = draft.state().header().applied.map_or(0, |at| at.index + 1);
-        draft.state().apply(LogPosition { term: 1, index }, Payload::Blank).unwrap();
+        draft.state().apply(LogPosition { term: 1, index }, Payload::Blank).expect("in order");
     }
 
     #[test]
