@@ -120,16 +120,16 @@ fn nothing_is_violated_where_nodes_move() {
 }
 
 // 594: a replacement node becomes leader before the membership change that makes it a voter is complete.
-// 384: an older copy catches up, and only then hears from the node that remembers its loss.
+// 24: an older copy catches up, and only then hears from the node that remembers its loss.
 #[test]
 fn next_disk_is_lost_only_after_a_replacement() {
-    [MOVING + 594, MOVING + 384].into_iter().for_each(passes);
+    [MOVING + 594, MOVING + 24].into_iter().for_each(passes);
 }
 
-// N8. With this seed, all nodes have moved when the faults end, and their old addresses are silent.
+// N8. With this seed, nodes still have old addresses of each other when the faults end, and search for seconds.
 #[test]
 fn nodes_with_old_addresses_find_each_other() {
-    passes(MOVING + 677);
+    passes(MOVING + 46);
 }
 
 fn passes(seed: u64) {
