@@ -165,7 +165,7 @@ const PLANTED: [(Plant, &str, u64); 19] = [
     (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 12),
     (Plant::ReleaseUnchecked, "exclusive_claims", 80),
     (Plant::StagedIsSeen, "stored_objects_are_whole", 1),
-    (Plant::OnlyFirstCompared, "transactions_are_isolated", 11),
+    (Plant::OnlyFirstCompared, "transactions_are_isolated", 15),
     (Plant::OneSlotMore, "locks_have_their_slots", 0),
     (Plant::WeightIgnored, "locks_keep_their_capacity", 0),
     (Plant::LightOvertakes, "locks_are_fair", 1),
