@@ -52,6 +52,8 @@ def test_site_has_one_master_before_a_kill_after_it_and_when_the_role_is_back(ne
     with with_people(new_rig) as rig:
         rig.open()
         first, second = rig.pair()
+        # A master reports its digest only after it has read the other one's.
+        rig.wait(lambda: all(rig.status(one)["configuration"] for one in rig.hosts), "both digests")
         assert rig.status(first)["configuration"] == rig.status(second)["configuration"] is not None
         assert_one_master(rig, first, "before")
 
