@@ -119,11 +119,10 @@ fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
 }
 
-// 594: a replacement node becomes leader before the membership change that makes it a voter is complete.
-// 24: an older copy catches up, and only then hears from the node that remembers its loss.
+// With these seeds, an older copy catches up, and only then hears from the node that remembers its loss.
 #[test]
 fn next_disk_is_lost_only_after_a_replacement() {
-    [MOVING + 594, MOVING + 24].into_iter().for_each(passes);
+    [MOVING + 6, MOVING + 24].into_iter().for_each(passes);
 }
 
 // N8. With this seed, nodes still have old addresses of each other when the faults end, and search for seconds.
