@@ -6,11 +6,12 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
 use rustix::fs::{FlockOperation, flock};
+use tokio::net::TcpSocket;
 
 /// The lowest port that tests may reserve.
 const FIRST: u16 = 2_000;
@@ -76,13 +77,15 @@ fn try_reserve(dir: &std::path::Path, number: u16) -> anyhow::Result<Option<Port
     if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
         return Ok(None);
     }
-    Ok(is_free(number).then_some(Port { number, _lock: lock }))
+    Ok(is_free(number).context("make a socket")?.then_some(Port { number, _lock: lock }))
 }
 
-fn is_free(port: u16) -> bool {
-    let bound: io::Result<TcpListener> =
-        TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    bound.is_ok()
+/// The probe does not listen. A process that another thread starts has a copy of the socket until its `exec`, and a
+/// listening copy would block the port (socket(7), `SO_REUSEADDR`).
+fn is_free(port: u16) -> io::Result<bool> {
+    let probe = TcpSocket::new_v4()?;
+    probe.set_reuseaddr(true)?;
+    Ok(probe.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok())
 }
 
 /// The start of the kernel's ephemeral port range (ip(7), `ip_local_port_range`).

@@ -41,7 +41,10 @@ def _try_to_reserve(port: int, locks: contextlib.ExitStack) -> bool:
     lock = locks.enter_context((directory / str(port)).open("a"))
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        socket.create_server(("127.0.0.1", port)).close()
+        # It does not listen: a copy in a process that is just starting would block the port.
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(("127.0.0.1", port))
     except OSError:
         return False
     return True
