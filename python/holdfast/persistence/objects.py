@@ -1,4 +1,4 @@
-"""The implementation of stores of Python objects, for any backend.
+"""The base class of the stores of Python objects. Its backends are internal.
 
 # Invariants
 - A save is atomic, whatever its size; no reader sees a part of it. Everything is encoded and

@@ -195,7 +195,7 @@ async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration>
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/prove runs it"]
-async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result<()> {
+async fn near_nodes_fail_over_as_fast_as_in_aafc371() -> anyhow::Result<()> {
     let Some(release) = released("aafc371")? else { return Ok(()) };
     let start = |program| {
         Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
