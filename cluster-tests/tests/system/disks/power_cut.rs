@@ -74,7 +74,8 @@ async fn without_syncs_the_same_cuts_show_a_loss() -> anyhow::Result<()> {
         let text = format!("{error:#}");
         // The error of a node that has exited ends with its log, in which each start has such a line.
         let last_start = text.rsplit_once("--- holdfast serve").map_or("", |(_, log)| log);
-        if error.is::<Lost>() {
+        // A node that has kept more than the leader notices the loss before the test can read.
+        if error.is::<Lost>() || last_start.contains("error[conflicting-history]") {
             losses += 1;
         } else if last_start.contains("error[store-damaged]") {
             refusals += 1;
