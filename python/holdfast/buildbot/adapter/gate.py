@@ -204,7 +204,7 @@ class _Pass:
     async def _choose(self, choose: Call) -> Any:
         """Buildbot ends the pass at the first request that ``nextWorker`` gives no worker."""
         while True:
-            slot, requests = await choose()
+            slot, requests = await defer.maybeDeferred(choose)
             if slot or self._in_the_way is None:
                 return slot, requests
             self._chooser._removeBuildRequest(self._in_the_way)
@@ -212,13 +212,13 @@ class _Pass:
 
     async def _next_request(self, next_request: Call) -> Any:
         chooser, self._in_the_way = self._chooser, None
-        waiting = await chooser._fetchUnclaimedBrdicts()
+        waiting = await defer.maybeDeferred(chooser._fetchUnclaimedBrdicts)
         if waiting and await self._look([_listed(one) for one in waiting]):
             free = [*chooser.preferredWorkers, *chooser.workerpool]
             free = free or self._builder.getAvailableWorkers()
             waiting[:] = [one for one in waiting if self._has_a_chance(_listed(one), free)]
         with self._asking("nextBuild"):
-            return await next_request()
+            return await defer.maybeDeferred(next_request)
 
     async def _next_worker(self, next_worker: Call, buildrequest: Any) -> Any:
         chooser, request = self._chooser, Request(buildrequest.id, is_awaited(buildrequest))
@@ -226,10 +226,10 @@ class _Pass:
         hidden = [one for one in (*preferred, *pool) if self._is_held(request, one)]
         with self._asking("nextWorker"):
             if not hidden:
-                return await next_worker(buildrequest)
+                return await defer.maybeDeferred(next_worker, buildrequest)
             chooser.preferredWorkers = [one for one in preferred if one not in hidden]
             chooser.workerpool = [one for one in pool if one not in hidden]
-            slot = await next_worker(buildrequest)
+            slot = await defer.maybeDeferred(next_worker, buildrequest)
         chooser.preferredWorkers = [one for one in preferred if one is not slot]
         chooser.workerpool = [one for one in pool if one is not slot]
         others = map(_listed, chooser.unclaimedBrdicts)

@@ -74,6 +74,24 @@ def test_site_gets_the_calls_of_stock_buildbot_while_nothing_is_held():
     assert stock.calls == gated.calls
 
 
+@pytest.mark.parametrize(
+    "method",
+    [
+        "chooseNextBuild",
+        "_fetchUnclaimedBrdicts",
+        "_getNextUnclaimedBuildRequest",
+        "_popNextWorker",
+    ],
+)
+def test_chooser_of_a_site_may_answer_without_a_deferred(monkeypatch, method):
+    """Buildbot yields these answers, so it takes plain values too."""
+    stock = getattr(BasicBuildChooser, method)
+    monkeypatch.setattr(BasicBuildChooser, method, lambda *call: stock(*call).result)
+    site = Site({1: "ab", 2: "a"})
+    site.hold(pair=lambda request, worker: (request.id, worker) == (1, "a"))
+    assert site.run() == {1: "b", 2: "a"}
+
+
 def test_held_request_is_hidden_and_passes_no_worker_on():
     site = Site({1: "ab", 2: "c"})
     site.hold(request=lambda request: request.id == 1)
