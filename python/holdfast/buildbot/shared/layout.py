@@ -21,6 +21,7 @@ from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import SWEEP_S, Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
+from holdfast.buildbot.gates import lost_workers
 from holdfast.buildbot.shared import subscriptions
 from holdfast.buildbot.shared.database import dialects, order
 from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
@@ -35,7 +36,6 @@ from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patien
 from holdfast.buildbot.shared.database.skipped import Skipped
 from holdfast.buildbot.shared.database.stillness import Stillness
 from holdfast.buildbot.shared.database.transactions import Transactions
-from holdfast.buildbot.shared.failover import lost_workers
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers

@@ -8,7 +8,7 @@ from buildbot import config
 from buildbot.util.service import BuildbotService, ClusteredBuildbotService
 from twisted.internet import defer
 
-from holdfast.buildbot.shared.services import restart
+from holdfast.buildbot.gates import restart
 
 CLASS_NAME = "holdfast.buildbot.One"
 

@@ -25,10 +25,10 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.gates import web
+from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.locks.service import LockService
 from holdfast.buildbot.shared.database import dialects
-from holdfast.buildbot.shared.standby import web
-from holdfast.buildbot.shared.standby.builds import running_builds
 from holdfast.buildbot.supervised import configuration, files, logs, namesakes, turns
 from holdfast.buildbot.supervised.connection import ERRORS_MAX
 from holdfast.buildbot.supervised.ports import Ports

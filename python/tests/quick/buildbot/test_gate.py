@@ -16,7 +16,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot.adapter.gate import Gate, Hold
 from holdfast.buildbot.adapter.patches import Patches
-from holdfast.buildbot.shared.standby.locks import Locks
+from holdfast.buildbot.gates.locks import Locks
 
 
 class Site:

@@ -27,12 +27,13 @@ MAY_IMPORT = {
     "polling": ["core"],
     "connectors": ["core"],
     "export": ["core"],
+    "gates": ["core"],
     "separate": ["core", "polling", "connectors"],
-    **{part: ["core", "polling", *SHARED[:nth]] for nth, part in enumerate(SHARED)},
+    **{part: ["core", "polling", "gates", *SHARED[:nth]] for nth, part in enumerate(SHARED)},
     "service": ["core", "separate", "shared", TOP],
     "locks": ["core", "service"],
     "supervisor": [],
-    "supervised": ["core", *SHARED, "service", "locks", "supervisor"],
+    "supervised": ["core", "gates", *SHARED, "service", "locks", "supervisor"],
 }
 
 

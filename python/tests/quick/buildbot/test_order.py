@@ -14,8 +14,8 @@ from buildbot.worker.protocols.base import Connection
 from twisted.internet import defer, task
 
 from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.gates.unusable import LOGIN_S, Unusable
 from holdfast.buildbot.shared.database import order, scope
-from holdfast.buildbot.shared.standby.unusable import LOGIN_S, Unusable
 
 
 class Database:

@@ -7,11 +7,12 @@ that ends its epoch turns the footprints into *leftovers*, so no heir can miss o
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.gates.traces import Footprint, Leftover
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.rows import parsed
 
@@ -20,34 +21,6 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
 
 PREFIX = "leftover/"
-Units = dict[str, int]
-"""The units that are taken of each ``MasterLock``, by its name."""
-EXCLUSIVE = 1 << 128
-"""The units of an exclusive access."""
-
-
-@dataclass(frozen=True)
-class Footprint:
-    """A running build, or a latent instance."""
-
-    worker: str
-    buildid: int | None = None
-    requests: list[int] = field(default_factory=list)
-    locks: Units = field(default_factory=dict)
-    instance: dict[str, Any] | None = None
-    """How to find the latent instance."""
-    stop_s: float = 0.0
-    """How long the build's command may run on after its worker has lost the master, in seconds."""
-
-
-@dataclass(frozen=True)
-class Leftover(Footprint):
-    """A footprint of a master whose epoch has ended."""
-
-    master: str = ""
-    epoch: str = ""
-    until: float = 0.0
-    """The end of the grace and of ``stop_s``, by the database's clock."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +32,25 @@ class Remains:
     """Named ``MASTER/…``, by the master's id."""
     role: Rows
     """Has the leftovers, so that they are read together with the role."""
+
+    def store(
+        self,
+        conn: sa.Connection,
+        masterid: int,
+        before: dict[str, Footprint],
+        wanted: dict[str, Footprint],
+    ) -> None:
+        """Brings a master's footprints up to date."""
+        for name in before.keys() - wanted.keys():
+            self.footprints.delete(conn, f"{masterid}/{name}")
+        for name, one in wanted.items():
+            if one != before.get(name):
+                self.footprints.put(conn, f"{masterid}/{name}", json.dumps(asdict(one)))
+
+    def forget(self, conn: sa.Connection, names: list[str]) -> None:
+        """Deletes leftovers."""
+        for name in names:
+            self.role.delete(conn, name)
 
     def bury(self, conn: sa.Connection, member: Member) -> None:
         """Turns a master's footprints into leftovers. Its fence rows must be deleted by now."""

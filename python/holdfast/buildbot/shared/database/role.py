@@ -12,8 +12,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.gates.traces import Leftover, Units
 from holdfast.buildbot.shared.database import dialects
-from holdfast.buildbot.shared.database.leftovers import PREFIX, Leftover, Units
+from holdfast.buildbot.shared.database.leftovers import PREFIX
 from holdfast.buildbot.shared.database.members import Member
 from holdfast.buildbot.shared.database.rows import Rows, parsed
 

@@ -1,7 +1,4 @@
-"""Digests a master's configuration, so that operators see where a standby's differs.
-
-The digests cover builders, workers, schedulers, change sources and services. They leave out what
-rightly differs between masters: their directories, hosts, ports and passwords, and the plug-in.
+"""Compares the digests of the masters' configurations in the database.
 
 Nodes warn if two masters report different digests, whatever their versions. So the masters first
 compare their versions in the database, and report no digest while those differ.
@@ -9,18 +6,14 @@ compare their versions in the database, and report no digest while those differ.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import secrets
-from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet import threads
 
-from holdfast.buildbot import adapter
-from holdfast.buildbot.core.cluster import Plugin
-from holdfast.buildbot.core.definitions import Walk, masking
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.gates.digests import VERSION, Digests, differences, digests_of, whole_of
 from holdfast.buildbot.shared.database.role import DIGEST
 from holdfast.buildbot.shared.database.rows import Rows
 
@@ -29,17 +22,6 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.shared.database.role import RoleRows, View
-
-Digests = dict[str, str]
-"""By the name of the part, as users read it."""
-
-VERSION = 2
-"""Rises when the same configuration gets other digests. Release 0.4.0 stored no version."""
-NAMED_MAX = 3
-"""How many differences a sentence names."""
-_LOCAL = ("port", "masterFQDN")
-_UNORDERED = ("workernames", "builderNames", "tags")
-"""Sites often make these lists from sets, whose order differs in each process."""
 
 
 class Configuration:
@@ -69,8 +51,7 @@ class Configuration:
     def adopt(self, digests: Digests | None) -> None:
         """Takes the digests of the configuration that was applied; None if they are unknown."""
         self._digests = digests or {}
-        whole = hashlib.sha256(json.dumps(digests, sort_keys=True).encode())
-        self.whole = whole.hexdigest()[:16] if digests else None
+        self.whole = whole_of(digests)
 
     async def follow(self, view: View) -> None:
         """Brings the rows, :attr:`reported` and :attr:`remarks` up to date."""
@@ -103,57 +84,3 @@ class Configuration:
     def _store(self, conn: sa.Connection, rows: Rows, head: dict[str, Any], text: str) -> None:
         self._role.rows.put(conn, f"{DIGEST}{self._role.masterid}", json.dumps(head))
         rows.put_long(conn, f"{self._role.masterid}/", text)
-
-
-def differences(mine: Digests, theirs: Digests) -> str:
-    """Names the parts that differ, first those that only one master has."""
-    names = sorted(mine.keys() ^ theirs.keys())
-    names += [name for name in mine if theirs.get(name, mine[name]) != mine[name]]
-    more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
-    return ", ".join(names[:NAMED_MAX]) + more
-
-
-def digests_of(config: Any, salt: str, directory: str, host: str) -> Digests:
-    """Digests the configuration of the master in a directory and on a host. Blocks.
-
-    What several parts share counts for the first of them.
-    """
-    walk, found = Walk(masking(config.workers)), {}
-    for its_name, root in _parts(config):
-        name, digest = its_name.replace(directory, ""), hashlib.sha256(salt.encode())
-        for part in walk.through(root, name):
-            if isinstance(part, (str, PurePath)):
-                label = "" if part == host else str(part).replace(directory, "")
-            elif isinstance(part, (int, float, bytes)):
-                label = repr(part)
-            else:
-                label = (part if isinstance(part, type) else type(part)).__name__
-            digest.update(ascii(label).encode())
-        found[name] = digest.hexdigest()[:16]
-    return found
-
-
-def _parts(config: Any) -> list[tuple[str, Any]]:
-    parts = {f"the builder {one.name!r}": _common(vars(one)) for one in config.builders}
-    kinds = {
-        "worker": config.workers,
-        "scheduler": config.schedulers.values(),
-        "change source": config.change_sources,
-        "service": [one for one in config.services.values() if not isinstance(one, Plugin)],
-    }
-    for kind, services in kinds.items():
-        for one in services:
-            args, kwargs = adapter.services.arguments_of(one)
-            login = (one.name, one.password) if kind == "worker" else ()
-            given = [arg for arg in args if not any(arg is part for part in login)]
-            arguments = {"class": type(one).__name__, "args": given, "kwargs": _common(kwargs)}
-            parts[f"the {kind} {one.name!r}"] = arguments
-    return [("c['properties']", config.properties.asDict()), *sorted(parts.items())]
-
-
-def _common(arguments: dict[str, Any]) -> dict[str, Any]:
-    return {
-        name: sorted(value, key=str) if name in _UNORDERED and isinstance(value, list) else value
-        for name, value in arguments.items()
-        if name not in _LOCAL and "passw" not in name.lower()
-    }

@@ -20,17 +20,17 @@ from buildbot.schedulers.triggerable import Triggerable
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
 from holdfast.buildbot.shared.standby import needs
-from holdfast.buildbot.shared.standby.builds import running_builds
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.gates.builds import Builds
+    from holdfast.buildbot.gates.locks import Locks
+    from holdfast.buildbot.gates.workers import Workers
     from holdfast.buildbot.shared.database.role import RoleRows, View
-    from holdfast.buildbot.shared.standby.builds import Builds
-    from holdfast.buildbot.shared.standby.locks import Locks
-    from holdfast.buildbot.shared.standby.workers import Workers
 
 TURN_S = 20.0
 """How long a master keeps the turn for requests that it is still looking at, in seconds."""

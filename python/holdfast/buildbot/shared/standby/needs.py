@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from buildbot.locks import RealMasterLock, WorkerLock
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.shared.standby.builds import running_builds
+from holdfast.buildbot.gates.builds import running_builds
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import enum
+import functools
 import math
 import time
 from typing import TYPE_CHECKING, Any
@@ -22,20 +23,22 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.supervision import Standing, Supervision
+from holdfast.buildbot.gates import latent, status, web
+from holdfast.buildbot.gates.builds import Builds, Rules, running_builds
+from holdfast.buildbot.gates.footprints import Footprints
+from holdfast.buildbot.gates.leftovers import Leftovers
+from holdfast.buildbot.gates.locks import Locks
+from holdfast.buildbot.gates.ports import Ports
+from holdfast.buildbot.gates.reconfiguration import Reconfiguration
+from holdfast.buildbot.gates.services import Services
+from holdfast.buildbot.gates.unusable import Unusable
+from holdfast.buildbot.gates.workers import Workers
 from holdfast.buildbot.shared.database.role import RoleRows, View
+from holdfast.buildbot.shared.database.scope import patiently
 from holdfast.buildbot.shared.database.stillness import Stillness
 from holdfast.buildbot.shared.services.holder import RELEASED
-from holdfast.buildbot.shared.standby import configuration, latent, status, web
-from holdfast.buildbot.shared.standby.builds import Builds, Rules, running_builds
+from holdfast.buildbot.shared.standby import configuration
 from holdfast.buildbot.shared.standby.drain import Drain
-from holdfast.buildbot.shared.standby.footprints import Footprints
-from holdfast.buildbot.shared.standby.leftovers import Leftovers
-from holdfast.buildbot.shared.standby.locks import Locks
-from holdfast.buildbot.shared.standby.ports import Ports
-from holdfast.buildbot.shared.standby.reconfiguration import Reconfiguration
-from holdfast.buildbot.shared.standby.services import Services
-from holdfast.buildbot.shared.standby.unusable import Unusable
-from holdfast.buildbot.shared.standby.workers import Workers
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -84,6 +87,7 @@ class Role:
         self._peers = peers
         self._claims = claims
         self._rows = rows
+        self._remains = remains
         self._state = State.STANDBY
         self._view = View()
         self._sole_at = -math.inf
@@ -99,11 +103,23 @@ class Role:
         self._services = Services(master, patches)
         self._workers = Workers(master, patches)
         self._unusable = Unusable(master)
-        self._builds = Builds(master, patches, remains, self._workers.leaving)
+        self._builds = Builds(
+            master,
+            patches,
+            lambda work: patiently(master.db.pool.do, work),
+            lambda: master.db.pool.do(remains.leftovers),
+            self._workers.leaving,
+        )
         self._drain = Drain(master, rows, self._workers, self._builds, Locks(master, patches))
-        self._footprints = Footprints(master, patches, remains.footprints)
+        write = master.db.pool.do_with_transaction
+        self._footprints = Footprints(
+            master, patches, functools.partial(write, remains.store, master.masterid)
+        )
         self._leftovers = Leftovers(
-            master, rows.rows, peers.has_beaten, is_supervised=is_supervised
+            master,
+            functools.partial(write, remains.forget),
+            peers.has_beaten,
+            is_supervised=is_supervised,
         )
         self._configuration = configuration.Configuration(master, rows)
         patches.wrap(master, adapter.master.APPLY, self._configure)
@@ -139,7 +155,7 @@ class Role:
 
     def leave(self, conn: sa.Connection) -> None:
         """Deletes this master's rows when all its services have stopped. Blocks."""
-        self._footprints.clear(conn)
+        self._remains.footprints.clear(conn, f"{self._master.masterid}/")
         self._rows.end_drain(conn)
         self._rows.release(conn)
 
@@ -156,7 +172,8 @@ class Role:
         }
 
     def _warnings(self) -> list[str]:
-        held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
+        view, is_active = self._view, self._state is State.ACTIVE
+        held = status.held(self._master, view.leftovers.values(), view.drain) if is_active else []
         unusable = self._unusable.warnings()
         return [*self._reconfiguration.warnings(), *unusable, *self._builds.warnings, *held]
 
@@ -183,7 +200,8 @@ class Role:
             await self._as_active()
         elif self._state is State.DRAINING:
             await self._as_draining()
-        if await self._leftovers.settle(self._view, is_active=self._state is State.ACTIVE):
+        view, is_active = self._view, self._state is State.ACTIVE
+        if await self._leftovers.settle(view.leftovers, view.now, is_active=is_active):
             self.loop.wake()
         await self._footprints.write()
         await self._configuration.follow(self._view)

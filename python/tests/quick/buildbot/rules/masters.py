@@ -23,6 +23,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot import Holdfast
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import ClusterSettings
+from holdfast.buildbot.gates import footprints
 from holdfast.buildbot.shared.database import members
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.ids import Ceilings
@@ -33,7 +34,7 @@ from holdfast.buildbot.shared.database.transactions import Transactions
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import Holder
-from holdfast.buildbot.shared.standby import configuration, footprints, role
+from holdfast.buildbot.shared.standby import configuration, role
 
 TICK_S = 0.25
 

@@ -9,7 +9,7 @@ from buildbot.changes.base import ChangeSource
 from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
-from holdfast.buildbot.shared.standby.reconfiguration import OVERDUE_S
+from holdfast.buildbot.gates.reconfiguration import OVERDUE_S
 
 from .masters import Supervisor
 

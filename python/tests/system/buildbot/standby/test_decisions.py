@@ -22,7 +22,7 @@ def late(*message):
 subscription.callback = late
 """
 WARN_EARLY = """
-from holdfast.buildbot.shared.standby import builds
+from holdfast.buildbot.gates import builds
 builds.UNANSWERED_S = 1
 """
 ANSWER = """

@@ -11,9 +11,9 @@ from buildbot.machine.latent import AbstractLatentMachine
 from buildbot.plugins import steps
 
 from holdfast.buildbot.adapter.patches import Patches
-from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE
-from holdfast.buildbot.shared.standby.locks import Locks
-from holdfast.buildbot.shared.standby.workers import Workers
+from holdfast.buildbot.gates.locks import Locks
+from holdfast.buildbot.gates.traces import EXCLUSIVE
+from holdfast.buildbot.gates.workers import Workers
 
 
 def gated(**counts):

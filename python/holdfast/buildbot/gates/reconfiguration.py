@@ -18,13 +18,13 @@ from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.process import end_process
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.shared.services import restart
+from holdfast.buildbot.gates import restart
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.scope import Call
 
 OVERDUE_S = 15.0
 """After this time, a drain or a stop no longer waits for a reconfiguration, in seconds."""

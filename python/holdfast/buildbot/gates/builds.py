@@ -12,17 +12,16 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.gate import Gate, Hold, Request
 from holdfast.buildbot.core.loops import spawn, wait_until
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.shared.database.scope import patiently
-from holdfast.buildbot.shared.standby import latent
+from holdfast.buildbot.gates import latent
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.leftovers import Leftover, Remains
-    from holdfast.buildbot.shared.database.scope import Call
+    from holdfast.buildbot.gates.traces import Leftover
 
 UNANSWERED_S = 30.0
 """How long one of the site's functions may keep the distributor waiting without a warning."""
@@ -51,15 +50,22 @@ class Builds:
     Args:
         master: the master.
         patches: gets the replaced methods.
-        remains: has the leftovers.
+        query: runs a function with a connection to the database.
+        read_leftovers: returns the newest leftovers, while a second master runs builds.
         leaving: the names of the workers that are being disconnected, at any time.
     """
 
     def __init__(
-        self, master: BuildMaster, patches: Patches, remains: Remains, leaving: Collection[str]
+        self,
+        master: BuildMaster,
+        patches: Patches,
+        query: Call,
+        read_leftovers: Call,
+        leaving: Collection[str],
     ) -> None:
         self._master = master
-        self._remains = remains
+        self._query = query
+        self._read_leftovers = read_leftovers
         self._leaving = leaving
         self._rules = Rules()
         self._gate = Gate.of(master)
@@ -126,7 +132,7 @@ class Builds:
         async with self._looking:
             due, self._due = self._due, set()
             if due:
-                due &= await patiently(self._master.db.pool.do, self._with_requests)
+                due &= await self._query(self._with_requests)
             if due:
                 await self._master.botmaster.brd.maybeStartBuildsOn(sorted(due))
 
@@ -170,7 +176,7 @@ class Builds:
         """The other master may have died, or got the turn, since this pass began."""
         if not self._rules.is_shared:
             return False
-        leftovers = await self._master.db.pool.do(self._remains.leftovers)
+        leftovers = await self._read_leftovers()
         return _waits(leftovers, worker, request) or not worker.locksAvailable()
 
 

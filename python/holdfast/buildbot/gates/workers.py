@@ -13,15 +13,15 @@ from twisted.internet import defer
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note_failure
-from holdfast.buildbot.shared.standby import latent
+from holdfast.buildbot.gates import latent
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.scope import Call
 
 
 class Workers:

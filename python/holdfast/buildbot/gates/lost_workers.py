@@ -26,7 +26,7 @@ from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.shared.database.scope import Call
+    from holdfast.buildbot.adapter.gate import Call
 
 
 @functools.cache

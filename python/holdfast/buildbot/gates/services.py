@@ -11,13 +11,13 @@ from twisted.internet import defer
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import Plugin, plugins_in
 from holdfast.buildbot.core.loops import spawn, wait_at_most
-from holdfast.buildbot.shared.services import restart
+from holdfast.buildbot.gates import restart
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.scope import Call
 
 START_S = 10.0
 STOP_S = 1.0

@@ -21,8 +21,8 @@ from holdfast.buildbot.core.notes import note
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.scope import Call
 
 SOLE = b"holdfast-sole"
 """Part of the greeting while no other master may have workers."""

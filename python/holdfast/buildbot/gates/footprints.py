@@ -1,41 +1,36 @@
-"""Writes this master's footprints (:mod:`..database.leftovers`) before the work begins."""
+"""Writes this master's footprints (:mod:`.traces`) before the work begins."""
 
 from __future__ import annotations
 
 import functools
-import json
-from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from buildbot.process.buildstep import BuildStep
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.shared.database.leftovers import Footprint
-from holdfast.buildbot.shared.standby import latent
-from holdfast.buildbot.shared.standby.builds import running_builds
-from holdfast.buildbot.shared.standby.locks import units_of
+from holdfast.buildbot.gates import latent
+from holdfast.buildbot.gates.builds import running_builds
+from holdfast.buildbot.gates.locks import units_of
+from holdfast.buildbot.gates.traces import Footprint
 
 if TYPE_CHECKING:
-    import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.rows import Rows
-    from holdfast.buildbot.shared.database.scope import Call
 
 RECONNECT_S = 1.0
 """A worker waits longer than this before it calls again. Each Git command has this sigtermTime."""
 
 
 class Footprints:
-    """The footprints of one master."""
+    """The footprints of one master. ``store`` gets the stored ones and the new ones, by name."""
 
-    def __init__(self, master: BuildMaster, patches: Patches, rows: Rows) -> None:
+    def __init__(self, master: BuildMaster, patches: Patches, store: Call) -> None:
         self._master = master
         self._patches = patches
-        self._rows = rows
-        self._prefix = f"{master.masterid}/"
+        self._store = store
         self._instances: dict[int, tuple[Any, Footprint]] = {}
         self._slow_stops: dict[int, tuple[Any, float]] = {}
         """By build: its last step with a ``sigtermTime``, and that time."""
@@ -46,18 +41,15 @@ class Footprints:
         patches.wrap(master.workers, adapter.services.ADD, self._add_worker)
 
     async def write(self) -> None:
-        """Brings the rows up to date."""
+        """Brings the stored footprints up to date."""
         async with self._writing:
-            wanted = self._wanted()
+            wanted = self.current()
             if wanted != self._written:
-                await self._master.db.pool.do_with_transaction(self._store, wanted)
+                await self._store(self._written, wanted)
                 self._written = wanted
 
-    def clear(self, conn: sa.Connection) -> None:
-        """Deletes the rows after an orderly stop. Blocks."""
-        self._rows.clear(conn, self._prefix)
-
-    def _wanted(self) -> dict[str, Footprint]:
+    def current(self) -> dict[str, Footprint]:
+        """Returns the footprints as they are now, by name."""
         self._instances = {
             workerid: (worker, footprint)
             for workerid, (worker, footprint) in self._instances.items()
@@ -78,13 +70,6 @@ class Footprints:
                 )
                 wanted[f"build/{build.buildid}"] = footprint
         return wanted
-
-    def _store(self, conn: sa.Connection, wanted: dict[str, Footprint]) -> None:
-        for name in self._written.keys() - wanted.keys():
-            self._rows.delete(conn, self._prefix + name)
-        for name, one in wanted.items():
-            if one != self._written.get(name):
-                self._rows.put(conn, self._prefix + name, json.dumps(asdict(one)))
 
     async def _before_step(self, record: Call, *args: Any, **kwargs: Any) -> Any:
         await self.write()

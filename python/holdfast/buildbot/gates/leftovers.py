@@ -17,15 +17,14 @@ from twisted.internet import task
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.shared.standby import latent
+from holdfast.buildbot.gates import latent
 
 if TYPE_CHECKING:
-    import sqlalchemy as sa
+    from collections.abc import Awaitable
+
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.shared.database.leftovers import Leftover
-    from holdfast.buildbot.shared.database.role import View
-    from holdfast.buildbot.shared.database.rows import Rows
+    from holdfast.buildbot.gates.traces import Leftover
 
 TRIES = 3
 PAUSE_S = 5.0
@@ -38,7 +37,7 @@ class Leftovers:
 
     Args:
         master: the master.
-        rows: has the leftovers.
+        forget: deletes the leftovers with these names.
         has_beaten: whether this master has seen an epoch alive in this database. In a copy of a
             database, the instances belong to a master that is alive on the original.
         is_supervised: whether the other masters are twins.
@@ -47,48 +46,44 @@ class Leftovers:
     def __init__(
         self,
         master: BuildMaster,
-        rows: Rows,
+        forget: Callable[[list[str]], Awaitable[None]],
         has_beaten: Callable[[str], bool],
         *,
         is_supervised: bool,
     ) -> None:
         self._is_supervised = is_supervised
         self._master = master
-        self._rows = rows
+        self._forget = forget
         self._has_beaten = has_beaten
         self._removals: dict[tuple[str, str], bool | None] = {}
         """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
         self._logins: dict[tuple[str, str], float] = {}
         """When the worker of an epoch was first seen here."""
         self._offsets: dict[str, float] = {}
-        """From the database's clock to this master's, as of the first sight of each leftover."""
+        """From the layout's clock to this master's, as of the first sight of each leftover."""
         self._clock = steady(master.reactor)
 
-    async def settle(self, view: View, *, is_active: bool) -> bool:
+    async def settle(self, leftovers: dict[str, Leftover], now: float, *, is_active: bool) -> bool:
         """Deletes the leftovers that are over; returns whether there were any."""
-        keys = {(one.epoch, one.worker) for one in view.leftovers.values()}
+        keys = {(one.epoch, one.worker) for one in leftovers.values()}
         self._removals = {key: done for key, done in self._removals.items() if key in keys}
         self._logins = {key: seen for key, seen in self._logins.items() if key in keys}
-        offset = self._clock.seconds() - view.now
-        self._offsets = {name: self._offsets.get(name, offset) for name in view.leftovers}
-        for one in view.leftovers.values():
+        offset = self._clock.seconds() - now
+        self._offsets = {name: self._offsets.get(name, offset) for name in leftovers}
+        for one in leftovers.values():
             self._begin_removal(one, is_active)
         ends = {
             name: self._end(one, one.until + self._offsets[name], is_active)
-            for name, one in view.leftovers.items()
+            for name, one in leftovers.items()
         }
         over = [name for name, why in ends.items() if why is not None]
         if over:
-            await self._master.db.pool.do_with_transaction(self._delete, over)
+            await self._forget(over)
         for name in over:
-            one = view.leftovers[name]
+            one = leftovers[name]
             what = "the instance" if one.instance else f"build {one.buildid}"
             note(f"no longer waiting for {what} of {one.master} on {one.worker!r}: {ends[name]}")
         return bool(over)
-
-    def _delete(self, conn: sa.Connection, names: list[str]) -> None:
-        for name in names:
-            self._rows.delete(conn, name)
 
     def _end(self, one: Leftover, until: float, is_active: bool) -> str | None:
         """Returns why the wait for a leftover is over, or None."""

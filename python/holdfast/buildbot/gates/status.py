@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.shared.standby import latent
+from holdfast.buildbot.gates import latent
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.shared.database.role import View
+    from holdfast.buildbot.gates.traces import Leftover
 
 LINES_MAX = 20
 
 
-def held(master: BuildMaster, view: View) -> list[str]:
+def held(master: BuildMaster, leftovers: Iterable[Leftover], drain: Any = None) -> list[str]:
     """Returns a sentence for each cause for which builds may wait."""
     lines = []
-    for one in view.leftovers.values():
+    for one in leftovers:
         if latent.is_latent(master.workers.workers.get(one.worker)):
             lines.append(f"builds on {one.worker!r} wait: its old instance may still run")
         cause = f"a command of {one.master} may still run on {one.worker!r}"
@@ -25,9 +27,9 @@ def held(master: BuildMaster, view: View) -> list[str]:
             lines.append(f"builds on {one.worker!r} wait: a command has {one.stop_s:g} s to stop")
         lines += [f"request {request} waits: {cause}" for request in one.requests]
         lines += [f"the lock {name!r} stays taken: {cause}" for name in one.locks]
-    if view.drain is not None:
-        ids = {*view.drain.workers, *view.drain.siblings}
-        needs = [f"the lock {name!r}" for name in view.drain.locks]
+    if drain is not None:
+        ids = {*drain.workers, *drain.siblings}
+        needs = [f"the lock {name!r}" for name in drain.locks]
         needs += [f"the worker {one.name!r}" for one in master.workers if one.workerid in ids]
         lines += [f"builds that need {need} may wait: the draining master has it" for need in needs]
     lines = list(dict.fromkeys(lines))

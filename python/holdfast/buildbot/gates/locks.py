@@ -11,15 +11,15 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.gate import Gate
-from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE, Units
+from holdfast.buildbot.gates.traces import EXCLUSIVE, Units
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.shared.database.scope import Call
 
 
 class Locks:
@@ -34,7 +34,7 @@ class Locks:
         self.foreign: Units = {}
         """What other masters hold, at most."""
         self.has_turn = True
-        """Whether this master may enter locks; see :mod:`.drain`."""
+        """Whether this master may enter locks. Two masters take turns during a drain."""
         self.wants_turn = False
         self._before_turn: dict[int, defer.Deferred[None]] = {}
         """The builds and steps that wait only for the turn, by their ``id``."""
