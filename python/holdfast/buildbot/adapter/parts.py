@@ -31,6 +31,8 @@ class Use(enum.Flag):
     SEPARATE = enum.auto()
     SHARED = enum.auto()
     STANDBY = enum.auto()
+    CHECKPOINTS = enum.auto()
+    """The standby has its own database."""
     SUPERVISED = enum.auto()
     """``holdfast-buildbot`` has started the master."""
     LOCKS = enum.auto()

@@ -18,8 +18,13 @@ NEWEST = (4, 3, 0)
 
 def is_served() -> bool:
     """Returns whether the plug-in supports the installed version of Buildbot."""
+    return is_at_least(OLDEST)
+
+
+def is_at_least(oldest: tuple[int, int]) -> bool:
+    """Returns whether the installed Buildbot has this version, a later one, or an unknown one."""
     version = _installed()
-    return version is None or version >= OLDEST
+    return version is None or version >= oldest
 
 
 def warn_if_untested() -> None:

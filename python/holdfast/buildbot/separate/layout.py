@@ -53,6 +53,11 @@ class Separate:
         self.master = master
         self._settings = settings
 
+    @property
+    def has_role(self) -> bool:
+        """Whether the change sources move only together with the role of the active master."""
+        return False
+
     def claim(self, source: str, masterid: int) -> defer.Deferred[None]:
         """Claims a change source, or queues for it; see :class:`.connectors.Claims`."""
         return defer.Deferred.fromCoroutine(self._claim(source, masterid))
@@ -281,6 +286,8 @@ class Separate:
         if not self._is_in_place or self._database.use is Use.SHARED:
             raise ChangeSourceAlreadyClaimedError(f"{source} is left to Buildbot's own rules")
         guard = self._guard(service)
+        if not self._may_claim():
+            raise ChangeSourceAlreadyClaimedError(f"{source} runs on the active master")
         if not has_answered:
             # This master could not add changes. It queues again when the database answers.
             self._give_up(source)
@@ -290,6 +297,9 @@ class Separate:
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
         note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")
+
+    def _may_claim(self) -> bool:
+        return True
 
     async def _release(self, source: str) -> None:
         guard = self._guards.get(source)

@@ -91,6 +91,12 @@ class OwnedState(StateConnector):
         self._noted: set[tuple[str, str]] = set()
         """The objects whose use without the cluster has been logged during this outage."""
         self._is_stopped = False
+        self._stale_before = 0
+
+    def prefer_copies(self, revision: int) -> None:
+        """Lets the copies from an earlier cluster replace the values written before a revision."""
+        self._stale_before = revision
+        self._begun.clear()
 
     def stop(self) -> None:
         """Stops writing changed copies. After a restart, each is written when it is next read."""
@@ -295,12 +301,17 @@ class OwnedState(StateConnector):
             if copy is not ABSENT and not read.found:
                 note(f"copying {key!r} of {found.name!r} from this database to the cluster")
                 value, answer = copy, await self._write_new(found, key, encoded(copy))
-            elif copy is not ABSENT and copy != value and write == _write_of(read):
+            elif copy is not ABSENT and copy != value and self._is_newer(write, read):
                 note(f"{key!r} of {found.name!r} was changed without the cluster, copying it there")
                 answer = await self._write(found, key, encoded(copy), read.mod_revision)
                 value = copy
             self._begun.add((objectid, key))
         return value if value is ABSENT else await self._copied(objectid, key, answer, value)
+
+    def _is_newer(self, write: str | None, read: Answer) -> bool:
+        """Whether a copy that differs from the cluster's value should replace it."""
+        is_foreign = not (write or "").startswith(f"{read.header.cluster_id}/")
+        return write == _write_of(read) or (is_foreign and read.mod_revision < self._stale_before)
 
     async def _store(self, objectid: int, key: str, value: Any) -> Any:
         """Writes a value to the cluster; returns the current value."""
