@@ -81,6 +81,13 @@ def polls_of(service: ClusteredBuildbotService) -> list[poll.Poller]:
     ]
 
 
+def poll_now(service: ClusteredBuildbotService) -> None:
+    """Makes a poller poll. In a site's other sources, ``force`` may mean anything."""
+    has_timer = polls_of(service) or any(isinstance(x, poll.Poller) for x in vars(service).values())
+    if has_timer and callable(getattr(service, "force", None)):
+        service.force()
+
+
 @_POLLER.uses(Use.ALWAYS, "_currently_executing _run_complete_deferreds")
 async def finish_polls(service: ClusteredBuildbotService) -> None:
     """Waits until no poll of a service is running. Deactivate it before the next reactor turn.
@@ -123,4 +130,4 @@ def claim_again(service: ClusteredBuildbotService) -> bool:
 @_SERVICE.uses(Use.SEPARATE, "_unclaimService")
 async def release(service: ClusteredBuildbotService) -> None:
     """Releases the claim of a deactivated service."""
-    await service._unclaimService()
+    await defer.maybeDeferred(service._unclaimService)

@@ -8,6 +8,7 @@ from holdfast.buildbot.adapter.parts import Part, Use
 
 _BUILD = Part("buildbot.process.build:Build")
 _STEP = Part("buildbot.process.buildstep:BuildStep")
+_SLOT = Part("buildbot.process.workerforbuilder:AbstractWorkerForBuilder")
 _PROPERTIES = Part("buildbot.process.properties:Properties")
 
 _BUILD.uses(Use.SHARED | Use.LOCKS, "stopped finished steps currentStep workerforbuilder")
@@ -56,6 +57,18 @@ def waits_for_lock(build: Any) -> bool:
 def waits_for_instance(build: Any) -> bool:
     """Whether a build waits for its latent worker to start."""
     return bool(build._is_substantiating)
+
+
+@_SLOT.uses(Use.STANDBY, "ping_watchers")
+def ping_of(build: Any) -> object | None:
+    """Identifies the ping that a build's worker has yet to answer, if there is one."""
+    return next(iter(getattr(build.workerforbuilder, "ping_watchers", ())), None)
+
+
+@_SLOT.uses(Use.STANDBY, "abortPingIfAny")
+def abort_ping(build: Any) -> None:
+    """Ends a build that waits for a ping, and frees its request."""
+    build.workerforbuilder.abortPingIfAny()
 
 
 @_STEP.uses(Use.SHARED, "_pendingLogObservers")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet import defer
+
 from holdfast.buildbot.adapter.parts import Part, Use
 
 _BOTMASTER = Part("buildbot.process.botmaster:BotMaster")
@@ -48,6 +50,7 @@ def set_awaited(request: Any, awaited: bool) -> None:
     setattr(request, _AWAITED, awaited)
 
 
-def stock_pass(distributor: Any, builder: Any) -> Any:
+def stock_pass(distributor: Any, builder: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Runs :data:`PASS` as the class has it now. The first ``HoldfastLock`` wraps it there."""
-    return getattr(type(distributor), PASS.name)(distributor, builder)
+    run = getattr(type(distributor), PASS.name)
+    return defer.maybeDeferred(run, distributor, builder, *args, **kwargs)

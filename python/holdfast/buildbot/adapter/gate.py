@@ -204,7 +204,7 @@ class _Pass:
     async def _choose(self, choose: Call) -> Any:
         """Buildbot ends the pass at the first request that ``nextWorker`` gives no worker."""
         while True:
-            slot, requests = await defer.maybeDeferred(choose)
+            slot, requests = await choose()
             if slot or self._in_the_way is None:
                 return slot, requests
             self._chooser._removeBuildRequest(self._in_the_way)
@@ -218,7 +218,7 @@ class _Pass:
             free = free or self._builder.getAvailableWorkers()
             waiting[:] = [one for one in waiting if self._has_a_chance(_listed(one), free)]
         with self._asking("nextBuild"):
-            return await defer.maybeDeferred(next_request)
+            return await next_request()
 
     async def _next_worker(self, next_worker: Call, buildrequest: Any) -> Any:
         chooser, request = self._chooser, Request(buildrequest.id, is_awaited(buildrequest))
@@ -226,10 +226,10 @@ class _Pass:
         hidden = [one for one in (*preferred, *pool) if self._is_held(request, one)]
         with self._asking("nextWorker"):
             if not hidden:
-                return await defer.maybeDeferred(next_worker, buildrequest)
+                return await next_worker(buildrequest)
             chooser.preferredWorkers = [one for one in preferred if one not in hidden]
             chooser.workerpool = [one for one in pool if one not in hidden]
-            slot = await defer.maybeDeferred(next_worker, buildrequest)
+            slot = await next_worker(buildrequest)
         chooser.preferredWorkers = [one for one in preferred if one is not slot]
         chooser.workerpool = [one for one in pool if one is not slot]
         others = map(_listed, chooser.unclaimedBrdicts)
@@ -242,7 +242,7 @@ class _Pass:
         await self._look([request])
         if not self._is_held(request, worker):
             with self._asking("canStartBuild"):
-                is_agreed = await defer.maybeDeferred(can_start, worker, breq)
+                is_agreed = await can_start(worker, breq)
             if is_agreed:
                 if not await self._is_held_at_last(request, worker):
                     return True

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 import buildbot
 
 from holdfast.buildbot.adapter.parts import DECLARED, Name, Use
+from holdfast.buildbot.adapter.patches import is_of_site
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+    from types import CodeType
 
-_PACKAGES = ("buildbot.", "sqlalchemy.", "twisted.")
 _ADVICE = "Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
 
 
@@ -59,6 +60,7 @@ def _missing(one: Name) -> str | None:
         is_there = callable(getattr(owner, one.name, None))
     else:
         is_there = one.name in dir(owner) or _is_set_by_a_method(owner, one.name)
+        is_there = is_there or _was_set_by_a_replaced_method(owner, one.name)
     return None if is_there else _label(one)
 
 
@@ -66,9 +68,29 @@ def _missing(one: Name) -> str | None:
 def _is_set_by_a_method(kind: Any, name: str) -> bool:
     values = (value for base in getattr(kind, "__mro__", ()) for value in vars(base).values())
     methods = filter(inspect.isfunction, (getattr(value, "__func__", value) for value in values))
-    bodies = (dis.Bytecode(inspect.unwrap(method)) for method in methods)
+    bodies = filter(inspect.isfunction, map(inspect.unwrap, methods))
+    return any(_sets(one.__code__, name) for one in bodies)
+
+
+def _was_set_by_a_replaced_method(kind: Any, name: str) -> bool:
+    """A site's patch hides the method that it calls, so this reads the classes from their files."""
+    for base in getattr(kind, "__mro__", ()):
+        if any(inspect.isroutine(one) and is_of_site(one) for one in vars(base).values()):
+            loader = getattr(inspect.getmodule(base), "__loader__", None)
+            module = loader.get_code(base.__module__) if loader else None
+            bodies = [one for one in _nested(module) if one.co_name == base.__name__]
+            if any(_sets(method, name) for body in bodies for method in _nested(body)):
+                return True
+    return False
+
+
+def _nested(code: CodeType | None) -> list[CodeType]:
+    return [one for one in code.co_consts if inspect.iscode(one)] if code else []
+
+
+def _sets(code: CodeType, name: str) -> bool:
     # Decoding every method would slow each start of a master.
-    steps = (step for body in bodies if name in body.codeobj.co_names for step in body)
+    steps = dis.get_instructions(code) if name in code.co_names else ()
     return any(step.opname == "STORE_ATTR" and step.argval == name for step in steps)
 
 
@@ -79,9 +101,8 @@ def _changed(one: Name) -> str | None:
     signature = inspect.signature(function)
     found = tuple(_shown(each) for each in signature.parameters.values() if each.name != "self")
     # A site's own patch may rename parameters, or take *args.
-    is_patch = not getattr(function, "__module__", "").startswith(_PACKAGES)
     count = bool(one.part.kind) + sum(each[0] != "*" for each in one.parameters)
-    if found == one.parameters or (is_patch and _may_take(signature, count)):
+    if found == one.parameters or (is_of_site(function) and _may_take(signature, count)):
         return None
     return f"{_label(one)} takes ({', '.join(found)}), not ({', '.join(one.parameters)})"
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet import defer
+
 from holdfast.buildbot.adapter.parts import Part, Use
 
 _BASE = Part("buildbot.schedulers.base:ReconfigurableBaseScheduler")
@@ -57,7 +59,7 @@ def change_lock(scheduler: Any) -> Any:
 async def switch(scheduler: Any, *, is_enabled: bool) -> None:
     """Tells a scheduler that a user has enabled or disabled it."""
     key = ("schedulers", str(scheduler.serviceid), "updated")
-    await scheduler._enabledCallback(key, {"enabled": is_enabled})
+    await defer.maybeDeferred(scheduler._enabledCallback, key, {"enabled": is_enabled})
 
 
 @_BASE.sets(Use.SHARED, "_enable_consumer")

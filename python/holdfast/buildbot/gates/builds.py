@@ -10,6 +10,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.gate import Gate, Hold, Request
+from holdfast.buildbot.adapter.patches import is_of_site
 from holdfast.buildbot.core.loops import spawn, wait_until
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.gates import latent
@@ -76,8 +77,8 @@ class Builds:
         self._looking = defer.DeferredLock()
         botmaster = master.botmaster
         patches.wrap(botmaster.brd, adapter.distributor.WAKE, self._if_open)
-        patches.set(botmaster, adapter.distributor.WAKE_FOR_WORKER, self._wake_for_worker)
-        patches.set(botmaster, adapter.distributor.WAKE_ALL, self.wake)
+        patches.wrap(botmaster, adapter.distributor.WAKE_FOR_WORKER, self._wake_for_worker)
+        patches.wrap(botmaster, adapter.distributor.WAKE_ALL, self._wake_all)
         self._gate.add(self._hold)
 
     @property
@@ -119,8 +120,17 @@ class Builds:
         """Looks at all requests."""
         self._wake(self._master.botmaster.builderNames)
 
-    def _wake_for_worker(self, worker_name: str) -> None:
+    def _wake_all(self, replaced: Call) -> Any:
+        if is_of_site(replaced):
+            return replaced()
+        self.wake()
+        return None
+
+    def _wake_for_worker(self, replaced: Call, worker_name: str) -> Any:
+        if is_of_site(replaced):
+            return replaced(worker_name)
         self._wake(one.name for one in self._master.botmaster.getBuildersForWorker(worker_name))
+        return None
 
     def _wake(self, names: Iterable[str]) -> None:
         if self._rules.is_open:

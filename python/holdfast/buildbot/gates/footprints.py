@@ -76,11 +76,14 @@ class Footprints:
         return await record(*args, **kwargs)
 
     def _before_command(self, run: Call, step: Any, command: Any) -> Any:
-        stop_s = getattr(command, "args", {}).get("sigtermTime") or 0
-        if stop_s <= RECONNECT_S:
+        # A site's own command may have any arguments.
+        arguments = getattr(command, "args", None)
+        stop_s = arguments.get("sigtermTime") if isinstance(arguments, dict) else None
+        if not isinstance(stop_s, (int, float)) or stop_s <= RECONNECT_S:
             return run(step, command)
         self._slow_stops[step.build.buildid] = (step, float(stop_s))
-        return defer.Deferred.fromCoroutine(self.write()).addCallback(lambda _: run(step, command))
+        writing = defer.Deferred.fromCoroutine(self.write())
+        return writing.addCallback(lambda _: defer.maybeDeferred(run, step, command))
 
     def _add_worker(self, add: Call, worker: Any) -> Any:
         if latent.is_latent(worker):
@@ -93,4 +96,4 @@ class Footprints:
         footprint = Footprint(worker.name, instance=await latent.describe(worker, build))
         self._instances[worker.workerid] = (worker, footprint)
         await self.write()
-        return await defer.maybeDeferred(start, build)
+        return await start(build)

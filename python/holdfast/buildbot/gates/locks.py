@@ -70,7 +70,7 @@ class Locks:
     def _add(self, add: Call, lock: Any) -> Any:
         if _is_local(lock):
             self._all.append(lock)
-            self._patches.set(
+            self._patches.wrap(
                 lock, adapter.locks.IS_AVAILABLE, functools.partial(self._is_available, lock)
             )
             self._patches.wrap(
@@ -86,25 +86,27 @@ class Locks:
             self._refusing.remove(lock)
             self._master.botmaster.maybeStartBuildsForAllBuilders()
 
-    def _is_available(self, lock: Any, requester: Any, access: Any) -> bool:
-        fits = self._fits(lock, requester, access)
+    def _is_available(self, lock: Any, is_free: Call, requester: Any, access: Any) -> bool:
+        is_free_here = bool(is_free(requester, access))
+        fits = is_free_here and self._fits(lock, access)
         if fits and (self.has_turn or not access.count):
             return True
         self.wants_turn |= fits
         if requester is None:
             self._refusing.add(lock)
-            if type(lock).isAvailable(lock, requester, access):
+            if is_free_here:
                 Gate.of(self._master).note_refusal()
         return False
 
-    def _fits(self, lock: Any, requester: Any, access: Any) -> bool:
+    def _fits(self, lock: Any, access: Any) -> bool:
+        """Whether the other masters leave enough of a lock."""
         foreign = self.foreign.get(str(lock.lockName), 0) if access.count else 0
-        if foreign and foreign + _taken(lock) + _units(access) > min(lock.maxCount, EXCLUSIVE):
-            return False
-        return bool(type(lock).isAvailable(lock, requester, access))
+        most: int = min(lock.maxCount, EXCLUSIVE)
+        return not foreign or foreign + _taken(lock) + _units(access) <= most
 
     def _wait(self, lock: Any, wait: Call, owner: Any, access: Any) -> Any:
-        if self._is_available(lock, owner, access) or not self._fits(lock, owner, access):
+        fits = self._fits(lock, access) and type(lock).isAvailable(lock, owner, access)
+        if lock.isAvailable(owner, access) or not fits:
             return wait(owner, access)
         # A place in a free lock's queue would block it while the owner waits for its next lock.
         return self._before_turn.setdefault(id(owner), defer.Deferred())

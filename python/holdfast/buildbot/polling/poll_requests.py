@@ -75,11 +75,11 @@ class PollRequests:
             self.remove(self._services[service.name][0])
         force = service.force
 
-        def force_anywhere() -> Any:
+        def force_anywhere(*args: Any, **kwargs: Any) -> Any:
             if not _is_polling(service):
                 self._unsent[service.name] = None
                 self._send()
-            return force()
+            return force(*args, **kwargs)
 
         patches = Patches()
         patches.set(service, adapter.pollers.FORCE, force_anywhere)

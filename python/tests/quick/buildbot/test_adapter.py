@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from buildbot.process.botmaster import BotMaster
+from buildbot.process.build import Build
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter import guards
@@ -121,6 +122,20 @@ def test_each_hook_has_a_reason_and_a_user():
 
 def test_installed_buildbot_has_all_declared_parts():
     assert guards.complaint(~Use.NEVER) is None
+
+
+@pytest.mark.parametrize("name", ["stopBuild", "__init__"])
+def test_patch_in_master_cfg_is_accepted(monkeypatch, name):
+    # Like Buildbot, this gives the function no module.
+    monkeypatch.setattr(Build, name, eval("lambda *arguments: None", {}))
+    guards._is_set_by_a_method.cache_clear()
+    try:
+        assert guards.complaint(~Use.NEVER) is None
+        gone = adapter.builds.STOP._replace(name="gone", parameters=None)
+        monkeypatch.setattr(guards, "DECLARED", [gone])
+        assert "Build.gone" in guards.complaint(Use.SHARED)
+    finally:
+        guards._is_set_by_a_method.cache_clear()
 
 
 def test_assigned_attribute_that_has_become_read_only_is_refused(monkeypatch):

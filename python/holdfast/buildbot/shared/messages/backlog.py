@@ -51,11 +51,12 @@ class Backlog:
         """Observes the passes, because Buildbot does not repeat one that fails."""
         patches.set(self._master.botmaster.brd, adapter.distributor.PASS, self._pass)
 
-    async def _pass(self, builder: Any) -> None:
+    async def _pass(self, bldr: Any, *args: Any, **kwargs: Any) -> Any:
+        distributor = self._master.botmaster.brd
         try:
-            await adapter.distributor.stock_pass(self._master.botmaster.brd, builder)
+            return await adapter.distributor.stock_pass(distributor, bldr, *args, **kwargs)
         except Exception:
-            self._failed.add(builder.name)
+            self._failed.add(bldr.name)
             raise
 
     async def _sweep(self) -> None:

@@ -86,7 +86,7 @@ class Resumption:
         except Exception as error:
             # The build may be half restored. Buildbot does the same if it cannot store a step.
             note_failure(defer.fail(error), "recording or restoring the steps of a build")
-            await build.buildFinished(["build", "exception"], EXCEPTION)
+            await defer.maybeDeferred(build.buildFinished, ["build", "exception"], EXCEPTION)
         else:
             await defer.maybeDeferred(start, build)
 
