@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from holdfast.buildbot.core.outage import cause_of, is_outage
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
-    from twisted.python.failure import Failure
 
 _log = Logger("holdfast")
 _MARK = "holdfast"
@@ -21,6 +21,11 @@ _MARK = "holdfast"
 def note(text: str) -> None:
     """Logs a line for operators."""
     _log.info("{text}", text=text, log_system=_MARK)
+
+
+def note_error(error: BaseException, doing: str) -> None:
+    """Logs an error of the site's code, always with its traceback."""
+    _log.failure("while {doing}", Failure(error), doing=doing, log_system=_MARK)  # type: ignore[no-untyped-call]
 
 
 def note_failure(deferred: Deferred[Any], doing: str) -> None:

@@ -17,6 +17,7 @@ PAUSE_S = 1.0
 """Pause before retrying a failed database, in seconds."""
 DRIVERS = ("psycopg2", "psycopg", "pg8000", "pymysql", "mysqldb", "pysqlite")
 """The drivers whose codes this module can read, by SQLAlchemy's names."""
+_BLAMED = "holdfast_is_of_database"
 
 
 class Withheld(Exception):
@@ -104,6 +105,31 @@ def outage_of(error: BaseException | None) -> Outage | None:
 def is_outage(error: BaseException | None) -> bool:
     """Whether the database has failed, so that the same query may succeed later."""
     return outage_of(error) is not None
+
+
+def blame_database(error: BaseException) -> BaseException:
+    """Marks an error that leaves the master's pool, and returns it."""
+    vars(error)[_BLAMED] = True
+    return error
+
+
+def is_of_database(error: BaseException | None) -> bool:
+    """Whether an error is that of the master's database. A site's code may use other ones."""
+    if isinstance(error, FirstError):
+        return is_of_database(error.subFailure.value)
+    return hasattr(error, _BLAMED)
+
+
+def is_our_outage(error: BaseException | None) -> bool:
+    """As :func:`is_outage`, for an error that has passed through a site's code."""
+    return is_of_database(error) and is_outage(error)
+
+
+def is_sites_error(error: BaseException | None) -> bool:
+    """Whether the site's code has failed by itself, as it would on stock Buildbot."""
+    if isinstance(error, FirstError):
+        return is_sites_error(error.subFailure.value)
+    return not (isinstance(error, Withheld) or is_of_database(error))
 
 
 def cause_of(error: BaseException) -> str:

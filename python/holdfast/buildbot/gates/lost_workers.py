@@ -22,8 +22,8 @@ from twisted.spread import pb
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
-from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage
+from holdfast.buildbot.core.notes import note, note_error
+from holdfast.buildbot.core.outage import Withheld, cause_of, is_our_outage
 
 if TYPE_CHECKING:
     from holdfast.buildbot.adapter.gate import Call
@@ -46,12 +46,12 @@ async def _start_build(start: Call, build: Any, slot: Any) -> None:
         if slot.worker is None or slot.worker.conn is None:
             note(f"retrying a build of {build.builder.name!r}: its worker left as it began")
             await _end(build, ["worker", "not", "available"], RETRY)
-        elif isinstance(error, Withheld) or is_outage(error):
+        elif isinstance(error, Withheld) or is_our_outage(error):
             note(f"retrying a build of {build.builder.name!r}: {cause_of(error)}")
             await _end(build, ["database", "not", "available"], RETRY)
         else:
             # A retry would fail again, for example in a function that renders the build's locks.
-            note_failure(defer.fail(error), f"starting a build of {build.builder.name!r}")
+            note_error(error, f"starting a build of {build.builder.name!r}")
             await _end(build, ["build", "exception"], EXCEPTION)
 
 
@@ -66,7 +66,7 @@ async def _end(build: Any, text: list[str], results: int) -> None:
         if step.results is None:
             await build.master.data.updates.finishStep(step.id, results, hidden=False)
     adapter.builds.forget_connection(build)
-    await build.buildFinished(text, results)
+    await defer.maybeDeferred(build.buildFinished, text, results)
 
 
 async def _attach(attach: Call, connection: Any, mind: Any) -> Any:

@@ -28,7 +28,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_outage
+from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_our_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling import ancestry
 from holdfast.errors import HoldfastError
@@ -99,7 +99,7 @@ class _Gerrit(Poller):
             try:
                 return await maybeDeferred(receive, event)
             except Exception as error:
-                if not (is_outage(error) and service.active):
+                if not (is_our_outage(error) and service.active):
                     raise
                 if is_first:
                     note(f"{service.name!r}: an event waits for the database: {cause_of(error)}")
@@ -241,9 +241,10 @@ class _Mercurial(Poller):
 
     def __init__(self, service: Any) -> None:
         super().__init__(service)
-        self._list: Call = getattr(service, adapter.pollers.HG_REVISIONS.name)
+        listing = getattr(service, adapter.pollers.HG_REVISIONS.name)
+        self._list: Call = lambda revset: maybeDeferred(listing, revset)
         self._patches.wrap(service, adapter.pollers.HG_HEAD, self._head)
-        self._patches.set(service, adapter.pollers.HG_REVISIONS, self._revisions)
+        self._patches.wrap(service, adapter.pollers.HG_REVISIONS, self._revisions)
 
     async def _head(self, get_head: Call, branch: str) -> str | None:
         head = await get_head(branch)
@@ -264,12 +265,12 @@ class _Mercurial(Poller):
             note(f"{self.service.name!r}: unknown revision {number}, starting at the newest one")
             del self.service.lastRev[branch]
 
-    async def _revisions(self, revset: str) -> list[list[str]]:
+    async def _revisions(self, list_: Call, revset: str) -> list[list[str]]:
         last, is_range, head = revset.partition("::")
         if not is_range:
-            found: list[list[str]] = await self._list(revset)
+            found: list[list[str]] = await list_(revset)
             return found
-        found = await self._list(f"present({last})::{head}")
+        found = await list_(f"present({last})::{head}")
         if not found and not await self._list(f"present({last})"):
             # The last revision was removed from the repository, or could not be pulled.
             await self._reach()

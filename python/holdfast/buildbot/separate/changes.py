@@ -16,7 +16,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.core.outage import blame_database, cause_of, is_outage
 from holdfast.buildbot.separate.poll import adding, current, run_in
 from holdfast.errors import HoldfastError
 
@@ -66,14 +66,14 @@ class Changes:
     def do(self, *args: Any, **kwargs: Any) -> Any:
         """``do`` of the database's pool: an outage breaks the poll that makes the query."""
         poll = current.get()
-        done = self._do(*args, **kwargs)
+        done = self._do(*args, **kwargs).addErrback(_blame)
         return done if poll is None else done.addErrback(_fail_on_outage, poll)
 
     async def _add_marked(self, *args: Any, **change: Any) -> int | None:
         poll = current.get()
         added: int | None
         if poll is None:
-            added = await self._add(*args, **change)
+            added = await defer.maybeDeferred(self._add, *args, **change)
             return added
         poll.check()
         if poll.is_over and not poll.marks.has_state:
@@ -114,6 +114,12 @@ class Changes:
             note_failure(defer.fail(error), f"adding {what}")
             return None
         return added
+
+
+def _blame(failure: Failure) -> Failure:
+    if failure.value is not None:
+        blame_database(failure.value)
+    return failure
 
 
 def _fail_on_outage(failure: Failure, poll: Poll) -> Failure:

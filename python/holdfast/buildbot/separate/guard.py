@@ -31,7 +31,7 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import RETRY_S, is_final
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
+from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_our_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
@@ -139,8 +139,8 @@ class Guard:
         service, patches = self.service, self._patches
         for poller in polls_of(service):
             patches.set(poller, adapter.activity.POLL, self._guarded(poller))
-        patches.set(service, adapter.activity.ACTIVATE, self._activated(service.activate))
-        patches.set(service, adapter.activity.STOP, self._stopped(service.stopService))
+        patches.wrap(service, adapter.activity.ACTIVATE, self._activated)
+        patches.wrap(service, adapter.activity.STOP, self._stopped)
 
     def _guarded(self, poller: Any) -> Callable[[Any], Any]:
         function = poller.fn
@@ -187,38 +187,35 @@ class Guard:
             self._running.discard(running)
             running.end()
 
-    def _activated(self, activate: Callable[[], Any]) -> Callable[[], Any]:
-        async def activated() -> None:
-            claim = self._claim_of()
-            if claim is not None:
-                poll = Poll(claim, self._marks)
-                try:
-                    # Only the owner may store state, even during activation.
-                    await self._run(poll, self._activate, activate)
-                except HoldfastError as error:
-                    if is_final(error) and not isinstance(error, ClaimLost):
-                        raise
-                    # Buildbot would leave it partially active.
-                    note(f"{self.service.name!r} is not activated yet: {error}")
-                    self.step_down()
-                    return
-                if poll.is_broken:
-                    return
-                if polls_of(self.service):
-                    self._times.activated(self.service)
-                else:
-                    self._pause = 0.0
-                if poll.found:
-                    await self._marks.settle(poll)
-            if self._is_pushed and hasattr(self.service, "force"):
-                self.service.force()
-            self._is_pushed = False
-
-        return lambda: defer.Deferred.fromCoroutine(activated())
+    async def _activated(self, activate: Callable[[], Any]) -> None:
+        claim = self._claim_of()
+        if claim is not None:
+            poll = Poll(claim, self._marks)
+            try:
+                # Only the owner may store state, even during activation.
+                await self._run(poll, self._activate, activate)
+            except HoldfastError as error:
+                if is_final(error) and not isinstance(error, ClaimLost):
+                    raise
+                # Buildbot would leave it partially active.
+                note(f"{self.service.name!r} is not activated yet: {error}")
+                self.step_down()
+                return
+            if poll.is_broken:
+                return
+            if polls_of(self.service):
+                self._times.activated(self.service)
+            else:
+                self._pause = 0.0
+            if poll.found:
+                await self._marks.settle(poll)
+        if self._is_pushed:
+            adapter.activity.poll_now(self.service)
+        self._is_pushed = False
 
     async def _activate(self, activate: Callable[[], Any]) -> None:
         await self._poller.activating()
-        await defer.maybeDeferred(activate)
+        await activate()
 
     async def _run(self, poll: Poll, function: Callable[..., Any], *args: Any) -> None:
         """Runs a poll, and then writes the state that it has stored."""
@@ -232,9 +229,13 @@ class Guard:
         except ClaimLost:
             poll.is_broken = True
         except Exception as error:
-            if is_outage(error):
+            if is_our_outage(error):
                 poll.fail(f"the database has failed: {cause_of(error)}")
             elif not poll.is_broken:
+                if not (poll.is_over or isinstance(error, (HoldfastError, defer.CancelledError))):
+                    # The site's code has failed. As on stock, the state that it has set stays.
+                    poll.is_over = True
+                    await run_in(current, poll, self._state.store_held, poll)
                 raise
             elif not isinstance(error, defer.CancelledError):
                 note_failure(defer.fail(error), f"polling {self.service.name!r}")
@@ -257,17 +258,14 @@ class Guard:
         for running in self._running:
             running.cancel_after(self._times.limit)
 
-    def _stopped(self, stop: Callable[[], Any]) -> Callable[[], Any]:
-        async def stopped() -> None:
-            self._wind_down()
-            if self._stepping_down is not None:
-                await self.step_down()
-            try:
-                await defer.maybeDeferred(stop)
-            finally:
-                await self._withdraw()
-
-        return lambda: defer.Deferred.fromCoroutine(stopped())
+    async def _stopped(self, stop: Callable[[], Any]) -> None:
+        self._wind_down()
+        if self._stepping_down is not None:
+            await self.step_down()
+        try:
+            await stop()
+        finally:
+            await self._withdraw()
 
     async def _deactivate(self) -> None:
         service = self.service

@@ -1,4 +1,4 @@
-"""The changes that schedulers have skipped, because their own code kept failing.
+"""The changes that schedulers have skipped, because their own code has failed.
 
 A row is written in the transaction that moves the scheduler's ledger past the change. An operator
 marks it for a retry (:mod:`holdfast.buildbot.admin`), and the transaction that records the retry
@@ -26,6 +26,7 @@ SHOWN_MAX = 5
 """How many skipped changes a master names in its status."""
 ERROR_CHARACTERS_MAX = 500
 """How much of an error is stored. The log has all of it."""
+ADMIN = "python -m holdfast.buildbot.admin"
 _DUE = '{"is_due": true'
 
 
@@ -88,6 +89,19 @@ class Skipped:
         self.due: list[Subject] = []
         """The rows that were marked for a retry at the last read, oldest first."""
         self.loop = Loop(master.reactor, "reading the skipped changes", self._sweep)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Names the newest rows in one sentence, if there are any."""
+        if self.status is None:
+            return []
+        named = [f"{one['what']} by {one['scheduler']!r}" for one in self.status["newest"]]
+        rest = self.status["count"] - len(named)
+        listed = ", ".join(named) + (f" and {rest:,} more" if rest else "")
+        return [
+            f"skipped after a scheduler's error: {listed}. The log has the tracebacks. "
+            f"Fix the scheduler, then run: {ADMIN} retry DATABASE_URL --all"
+        ]
 
     async def _sweep(self) -> None:
         self.status, self.due = await self._master.db.pool.do(self._read)

@@ -21,7 +21,7 @@ import sqlalchemy as sa
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.outage import Outage, Withheld, outage_of
+from holdfast.buildbot.core.outage import Outage, Withheld, blame_database, outage_of
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.fence import FencedConnection, Interrupted
 from holdfast.buildbot.shared.database.scope import Scope, current
@@ -133,7 +133,7 @@ class Transactions:
             tries = 0
             while isinstance(result, Interrupted):
                 if patience_s(call.scope, result) == 0:
-                    raise result.error
+                    raise blame_database(result.error)
                 self._check_patience(call, result, self._stop_began)
                 tries += 1
                 result = await self._repeat(call, tries)
@@ -181,7 +181,7 @@ class Transactions:
             with conn:
                 return call.query(conn)
         except sa.exc.SQLAlchemyError as error:
-            outage = outage_of(error)
+            outage = outage_of(blame_database(error))
             if outage is None:
                 raise
             raise Interrupted(error, outage, is_write=conn.has_written) from error

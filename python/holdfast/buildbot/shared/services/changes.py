@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from buildbot.changes.changes import Change
-from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.notes import note
@@ -41,9 +40,7 @@ async def hand_change(
         await adapter.schedulers.change_lock(service).run(service.gotChange, change, important)
     else:
         # A subclass has its own version. The lock is free again when ``gotChange`` has ended.
-        await defer.maybeDeferred(
-            replaced, key, message, is_important, change_filter, only_important
-        )
+        await replaced(key, message, is_important, change_filter, only_important)
         await adapter.schedulers.change_lock(service).run(lambda: None)
     unit = scope.current.get().unit
     if isinstance(unit, Scheduling):

@@ -171,7 +171,7 @@ class Holder:
         async with self._changing:
             await rest(self.service)
             try:
-                await defer.maybeDeferred(reconfigure, sibling)
+                await reconfigure(sibling)
             finally:
                 if not self.is_resting:
                     wake(self.service)
@@ -180,7 +180,7 @@ class Holder:
         # As in Buildbot, an error here does not keep the service from stopping.
         await spawn(self.hand_over(), f"deactivating {self.service.name!r}")
         self._let_go()
-        await defer.maybeDeferred(stop)
+        await stop()
 
     def _let_go(self) -> None:
         self.is_gone = True

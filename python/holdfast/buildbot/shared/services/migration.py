@@ -121,7 +121,8 @@ class Migration:
         db, cluster = self._master.db, self._link().cluster
         names = await cluster.source_names()
         names |= {db.state.ensureLength(db.model.objects.c.name, name) for name in names}
-        kinds = {kind.__name__ for one in self._master.change_svc for kind in type(one).__mro__}
+        sources = self._master.config.change_sources
+        kinds = {kind.__name__ for one in sources for kind in type(one).__mro__}
         return await cluster.read_state(names, kinds | _BY_REPOSITORY)
 
     def _is_outdated(self, state: dict[Object, list[StateItem]], used_at: int) -> bool:

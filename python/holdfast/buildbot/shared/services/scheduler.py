@@ -21,14 +21,14 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
-from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage
+from holdfast.buildbot.core.notes import note, note_error, note_failure
+from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage, is_sites_error
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.database.feed import completed
 from holdfast.buildbot.shared.database.ledger import Ledger
-from holdfast.buildbot.shared.database.skipped import Skip, Skipped, Subject
+from holdfast.buildbot.shared.database.skipped import ADMIN, Skip, Skipped, Subject
 from holdfast.buildbot.shared.services.changes import hand_change
-from holdfast.buildbot.shared.services.holder import Holder
+from holdfast.buildbot.shared.services.holder import Holder, Tenure
 from holdfast.buildbot.shared.services.scheduling import Scheduling
 from holdfast.buildbot.shared.services.timers import Timers
 
@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 
     from holdfast.buildbot.shared.database.claim_tables import ClaimTable
     from holdfast.buildbot.shared.database.feed import Feed, Listing
-    from holdfast.buildbot.shared.services.holder import Tenure
     from holdfast.buildbot.shared.services.work import Call
 
 ATTEMPTS = 3
-"""How often a scheduler may fail on one change before it is skipped. Outages do not count."""
+"""How often the database may refuse the work on one change before it is skipped. Outages do not
+count. After an error of the site's code, the change is skipped at once."""
 LEAVING_S = 10.0
 """How long a stop works on a backlog of changes, in seconds. The last master's: on each change."""
 LAZY_S = 300.0
@@ -80,7 +80,7 @@ class Scheduler(Holder):
         service: the scheduler.
         table: stores its claim.
         feed: provides its ledger and its changes.
-        skipped: records the changes that it keeps failing on.
+        skipped: records the changes that it has failed on.
         look: requests a call to :meth:`offer`.
     """
 
@@ -107,6 +107,7 @@ class Scheduler(Holder):
         self._listings: Mapping[str, Listing] = {}
         self._failures: dict[str, int] = {}
         self._unit: Scheduling | None = None
+        self._is_switching = False
         self.turn = defer.DeferredLock()
         """Held while a unit runs."""
         self.is_enabled = True
@@ -129,10 +130,10 @@ class Scheduler(Holder):
         wrap(service, adapter.schedulers.CONSUME_CHANGES, self._start_consuming)
         wrap(service, adapter.schedulers.HANDLE_CHANGE, functools.partial(hand_change, service))
         wrap(service, adapter.schedulers.BUILD_CHANGES, self._add_for_changes)
-        wrap(service, adapter.schedulers.BUILD_SOURCES, self._in_a_unit)
+        wrap(service, adapter.schedulers.BUILD_SOURCES, self.in_a_unit)
         if not isinstance(service, NightlyTriggerable):
-            wrap(service, adapter.schedulers.SET_STATE, self._in_a_unit)
-        self.patches.set(service, adapter.schedulers.CONSUME_SWITCHES, lambda: defer.succeed(None))
+            wrap(service, adapter.schedulers.SET_STATE, self.in_a_unit)
+        wrap(service, adapter.schedulers.CONSUME_SWITCHES, lambda _consume: defer.succeed(None))
         if isinstance(service, BaseBasicScheduler):
             wrap(service, adapter.schedulers.STABLE_TIMER, Timers(self).stable)
         if isinstance(service, Timed):
@@ -201,20 +202,21 @@ class Scheduler(Holder):
         """
         assert self.tenure is not None, "units run between a claim and its release"
         unit = self._unit = Scheduling(self, self.tenure, key)
+        unit.also = also
 
         def record(conn: sa.Connection) -> None:
             unit.record(conn, ledger)
-            if also is not None:
-                also(conn)
+            if unit.also is not None:
+                unit.also(conn)
 
         try:
-            result = await unit.run(function)
+            result = await unit.attempt(function)
             ledger = self.ledger.finished(key)
             if subject is not None:
                 cursor = ledger.cursors[subject.table].after(subject.id, int(time.time()))
                 ledger = ledger.moved(subject.table, cursor)
             # An ignored change needs no write: the next owner would ignore it, too.
-            is_ignored = not (also or unit.is_wanted or unit.held or key in self.ledger.made)
+            is_ignored = not (unit.also or unit.is_wanted or unit.held or key in self.ledger.made)
             if subject is None or not is_ignored:
                 await unit.finish(record)
                 self._written, self._written_at = ledger, time.monotonic()
@@ -227,9 +229,34 @@ class Scheduler(Holder):
             self._unit = None
         return result
 
+    async def in_a_unit(self, method: Call, /, *args: Any, **kwargs: Any) -> Any:
+        """Fences a call from a subclass's own timer, or from a callback that lost the context."""
+        call = functools.partial(method, *args, **kwargs)
+        if self._unit is not None:
+            return await self._unit.run(call)
+        async with self.turn:
+            if self.tenure is not None and self._ledger_of is self.tenure:
+                return await self.work(None, call)
+        return await defer.maybeDeferred(call)
+
+    @property
+    def _may_call_itself(self) -> bool:
+        """Whether the running unit may be waiting for this call of ``activate`` or ``deactivate``.
+
+        A plain callback has no context, so any call counts that the plug-in cannot have made.
+        """
+        if self._unit is None:
+            return False
+        is_undisturbed = self.is_ready and not (self._is_switching or self._changing.locked)
+        return is_undisturbed or scope.current.get().unit is self._unit
+
     async def _round(self) -> None:
         if self.is_ready and self.is_enabled != self.service.enabled:
-            await adapter.schedulers.switch(self.service, is_enabled=self.is_enabled)
+            self._is_switching = True
+            try:
+                await adapter.schedulers.switch(self.service, is_enabled=self.is_enabled)
+            finally:
+                self._is_switching = False
         async with self.turn:
             try:
                 await self._handle(self._listings)
@@ -293,10 +320,20 @@ class Scheduler(Holder):
         """Runs the subscribers as one unit; returns False if it must be retried."""
         path = (subject.table, str(subject.id))
         key, handled = (UPSTREAM, None) if filter_ == _COMPLETE else (subject.path, subject)
+        doing = f"{self.service.name!r} handled {subject.path}"
+        errors: list[Exception] = []
 
         async def call() -> None:
             for callback in callbacks:
-                await defer.maybeDeferred(callback, (*path, filter_[2]), message)
+                try:
+                    await defer.maybeDeferred(callback, (*path, filter_[2]), message)
+                except Exception as error:
+                    if not is_sites_error(error):
+                        raise
+                    note_error(error, doing)
+                    errors.append(error)
+            if errors:
+                await self._skip(subject, errors[0])
 
         try:
             if key == UPSTREAM:
@@ -310,7 +347,6 @@ class Scheduler(Holder):
         except Withheld:
             raise
         except Exception as error:
-            doing = f"{self.service.name!r} handled {subject.path}"
             if is_outage(error):
                 note_failure(defer.fail(error), doing)
                 return False
@@ -318,26 +354,23 @@ class Scheduler(Holder):
             note_failure(defer.fail(error), f"{doing} (attempt {attempts} of {ATTEMPTS})")
             if attempts < ATTEMPTS:
                 return False
-            await self._skip(key, subject, error)
+            errors.append(error)
+            await self.work(key, functools.partial(self._skip, subject, error), handled)
         self._failures.pop(key, None)
+        if errors:
+            note(f"{self.service.name!r} skips {subject.path}; see {ADMIN} --help")
+            self._skipped.loop.wake()
         return True
 
-    async def _skip(self, key: str, subject: Subject, error: Exception) -> None:
-        service = self.service
+    async def _skip(self, subject: Subject, error: Exception) -> None:
+        """Makes the running unit list its subject as skipped, together with its state."""
+        unit, service = self._unit, self.service
+        assert unit is not None, "it runs as a part of a unit"
         skip = Skip(False, service.name, cause_of(error), self.ledger.made.get(subject.path, ()))
-
-        def record(conn: sa.Connection) -> None:
-            self._skipped.rows.put(conn, subject.name, skip.text)
-
-        if key == UPSTREAM:
+        unit.also = functools.partial(self._skipped.rows.put, name=subject.name, text=skip.text)
+        if unit.key == UPSTREAM:
             # A retry announces the buildset as new, so the Dependent follows it again.
-            await self.work(
-                key, lambda: adapter.schedulers.unfollow(service, subject.id), None, record
-            )
-        else:
-            await self.work(key, lambda: None, subject, record)
-        note(f"{service.name!r} skips {subject.path}; see python -m holdfast.buildbot.admin --help")
-        self._skipped.loop.wake()
+            await adapter.schedulers.unfollow(service, subject.id)
 
     def _callbacks(self, filter_: tuple[str | None, ...]) -> list[Call]:
         found = (one.callback for one in self._subscriptions if one.filter == filter_)
@@ -348,7 +381,11 @@ class Scheduler(Holder):
             await self.work(None, lambda: None)
 
     async def _activate(self, activate: Call) -> None:
+        if self._may_call_itself:
+            await self.in_a_unit(activate)
+            return
         async with self.turn:
+            self._is_switching = False
             tenure = self.tenure
             if tenure is None:
                 return
@@ -369,20 +406,21 @@ class Scheduler(Holder):
                 self._loop.start()
                 self._look()
 
-    async def _deactivate_between_units(self, deactivate: Call) -> None:
+    async def _deactivate_between_units(self, deactivate: Call) -> Any:
+        if self._may_call_itself:
+            return await self.in_a_unit(deactivate)
         async with self.turn:
-            tenure = self.tenure
-            if tenure is None or self._ledger_of is not tenure:
-                await defer.maybeDeferred(deactivate)
-            else:
-                await self.work(None, deactivate)
+            if self.tenure is not None and self._ledger_of is self.tenure:
+                return await self.work(None, deactivate)
+        return await deactivate()
 
     def _start_consuming(self, start: Call, *args: Any, **kwargs: Any) -> Any:
-        if self.tenure is None:
-            return start(*args, **kwargs)
         # A reconfiguration also calls this. A finished unit only identifies the scheduler.
-        unit = Scheduling(self, self.tenure, None)
+        unit = Scheduling(self, self.tenure or Tenure(self), None)
         unit.is_over = True
+        if self.tenure is None:
+            # It subscribes in its own ``startService``, and is fed after its claim.
+            return scope.Scope(unit=unit).run(start, *args, **kwargs)
         return unit.run(start, *args, **kwargs)
 
     def _add_for_changes(self, add: Call, *args: Any, **kwargs: Any) -> Any:
@@ -392,16 +430,3 @@ class Scheduler(Holder):
         # This is a timer, which Buildbot does not repeat after an error.
         unit.building = tuple(kwargs.get("changeids") or ())
         return defer.maybeDeferred(add, *args, **kwargs).addErrback(unit.abandon_after_outage)
-
-    async def _in_a_unit(self, method: Call, *args: Any, **kwargs: Any) -> Any:
-        """Fences a call from a subclass's own timer, or from a callback that lost the context."""
-
-        def call() -> Any:
-            return method(*args, **kwargs)
-
-        if self._unit is not None:
-            return await self._unit.run(call)
-        async with self.turn:
-            if self.tenure is not None and self._ledger_of is self.tenure:
-                return await self.work(None, call)
-        return await defer.maybeDeferred(call)

@@ -23,7 +23,7 @@ from holdfast.buildbot.shared.database.scope import AfterWrite, extended
 from holdfast.buildbot.shared.services.work import Call, Held, UnitOfWork
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
 
     import sqlalchemy as sa
 
@@ -57,6 +57,8 @@ class Scheduling(UnitOfWork):
         """The changes of the buildset that is being added."""
         self.is_wanted = False
         """Whether the unit's change has passed the scheduler's filters."""
+        self.also: Callable[[sa.Connection], None] | None = None
+        """Runs in the unit's last transaction."""
 
     def record(self, conn: sa.Connection, ledger: Ledger) -> None:
         """Writes the ledger. Blocks."""

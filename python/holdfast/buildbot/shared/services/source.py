@@ -180,7 +180,7 @@ class Source(Holder):
 
     async def _reconfigure(self, reconfigure: Call, sibling: Any) -> None:
         # This must not wait for a step-down, which may be waiting for a hung poll.
-        await defer.maybeDeferred(reconfigure, sibling)
+        await reconfigure(sibling)
 
     async def _claim(self) -> bool:
         if self._adapter is None:
@@ -189,7 +189,9 @@ class Source(Holder):
 
     async def _activate(self, activate: Call) -> None:
         tenure = self.tenure
-        assert tenure is not None, "Buildbot activates a service after its claim"
+        if tenure is None:
+            # The site's code has called it. Buildbot does so again after the claim.
+            return
         marks = await patiently(self.master.db.pool.do, self.marks.all, f"{tenure.serviceid}/")
         self.inherited, self.has_marks = Counter(map(json.loads, marks.values())), bool(marks)
         unit = Poll(self, tenure)
@@ -197,7 +199,7 @@ class Source(Holder):
             await unit.run(self._adapter.activating)
             for owner, hook in self._adapter.receivers():
                 self._listening.wrap(owner, hook, functools.partial(self._receive, tenure))
-            await unit.run(activate)
+            await unit.attempt(activate)
             await unit.finish()
         except Withheld as error:
             note(f"{self.service.name!r} is not activated: {error}")
@@ -205,14 +207,14 @@ class Source(Holder):
             unit.is_over = True
         if polls_of(self.service):
             self._link().poll_times.activated(self.service)
-        if self.is_heir and hasattr(self.service, "force"):
-            self.service.force()
+        if self.is_heir:
+            adapter.activity.poll_now(self.service)
 
     async def _receive(self, tenure: Tenure, handle: Call, lines: Any) -> None:
         async with self._receiving:
             unit = Poll(self, tenure)
             try:
-                await unit.run(handle, lines)
+                await unit.attempt(handle, lines)
                 await unit.end()
             except Withheld as error:
                 note(f"an event of {self.service.name!r} is left to the next owner: {error}")
@@ -233,7 +235,7 @@ class Source(Holder):
         running = RunningPoll(self.service, lambda: self.lost(tenure))
 
         async def poll() -> None:
-            await unit.run(running.start, function, self.service)
+            await unit.attempt(running.start, function, self.service)
             if tenure.is_over:
                 raise TenureEnded(self.service.name)
             await unit.run(self._adapter.polled)

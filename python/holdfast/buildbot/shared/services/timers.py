@@ -22,8 +22,16 @@ class _Fired:
 
     is_cancelled = False
 
+    def active(self) -> bool:
+        return not self.is_cancelled
+
     def cancel(self) -> None:
         self.is_cancelled = True
+
+
+def _is_firing(timer: Any) -> bool:
+    """Otherwise the site's code has made the call, perhaps from a unit that waits for it."""
+    return bool(getattr(timer, "called", False))
 
 
 class Timers:
@@ -33,23 +41,26 @@ class Timers:
         self._scheduler = scheduler
         self._service = scheduler.service
 
-    async def stable(self, fire: Call, timer_name: Any) -> None:
+    async def stable(self, fire: Call, timer_name: Any) -> Any:
         """``stableTimerFired``: the end of a ``treeStableTimer``."""
         timers = adapter.schedulers.stable_timers(self._service)
-        if timers.get(timer_name):
-            fired = timers[timer_name] = _Fired()
-            await self._run(fired, lambda: fire(timer_name))
+        if not _is_firing(timers.get(timer_name)):
+            return await self._scheduler.in_a_unit(fire, timer_name)
+        fired = timers[timer_name] = _Fired()
+        return await self._run(fired, lambda: fire(timer_name))
 
-    async def timed(self, actuate: Call) -> None:
+    async def timed(self, actuate: Call) -> Any:
         """``_actuate``: a ``Nightly`` or ``Periodic`` is due."""
 
-        async def build() -> None:
+        async def build() -> Any:
             if isinstance(self._service, NightlyTriggerable):
                 await self._read_trigger()
-            await actuate()
+            return await actuate()
 
+        if not _is_firing(self._service.actuateAtTimer):
+            return await self._scheduler.in_a_unit(build)
         fired = self._service.actuateAtTimer = _Fired()
-        await self._run(fired, build)
+        return await self._run(fired, build)
 
     async def _run(self, fired: _Fired, function: Call) -> None:
         scheduler = self._scheduler

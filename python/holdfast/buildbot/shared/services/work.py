@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer
 
-from holdfast.buildbot.core.outage import is_outage
+from holdfast.buildbot.core.outage import is_our_outage, is_sites_error
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.database.rows import Rows
 
@@ -49,13 +49,22 @@ class UnitOfWork:
         mine = scope.Scope(unit=self, guard=self.tenure.guard, is_patient=True)
         return mine.run(function, *args, **kwargs)
 
+    async def attempt(self, function: Call, /, *args: Any) -> Any:
+        """Runs the site's code. If that raises, the state that it has set stays, as on stock."""
+        try:
+            return await self.run(function, *args)
+        except Exception as error:
+            if is_sites_error(error) and not isinstance(error, defer.CancelledError):
+                await self.finish()
+            raise
+
     def abandon(self) -> None:
         """Ends the tenure, so that no progress is stored and the next owner repeats the work."""
         self.tenure.end()
 
     def abandon_after_outage(self, failure: Failure) -> Failure:
         """An errback. Buildbot's caches can pass on the time-out of another caller's read."""
-        if is_outage(failure.value):
+        if is_our_outage(failure.value):
             self.abandon()
         return failure
 

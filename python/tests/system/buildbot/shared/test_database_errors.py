@@ -166,6 +166,7 @@ def test_skipped_change_is_shown_and_scheduled_again(farm, master, capsys):
     master.hook("half", "twice")
     [id_] = map(str, farm.column("SELECT changeid FROM changes WHERE revision = 'half'"))
     farm.wait(lambda: skipped(farm) == ["fussy", "twice"], "both skip it")
+    assert master.log().count(f"while 'twice' handled changes/{id_}") == 1
     farm.wait(lambda: shown() == 2, "the status shows it")
     assert run_admin(farm, "skipped") == 0
     assert r"twice      skipped  AssertionError: a bug\x1b[2J" in capsys.readouterr().out

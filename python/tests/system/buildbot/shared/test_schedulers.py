@@ -279,7 +279,7 @@ def test_stop_that_interrupts_a_poll_is_not_fenced_by_its_claim(farm, master):
     assert farm.sql("SELECT id FROM masters WHERE active = 1") == []
 
 
-def test_dependent_tries_again_after_an_error(farm, master):
+def test_dependent_skips_a_buildset_after_one_error_and_goes_on(farm, master):
     master.ask("""
     after = master.scheduler_manager.namedServices["after"]
     add = after.addBuildsetForSourceStamps
@@ -290,6 +290,8 @@ def test_dependent_tries_again_after_an_error(farm, master):
 
     after.addBuildsetForSourceStamps = fail
     """)
+    master.hook("skipped", "chain")
+    farm.wait(lambda: "'after' skips buildsets/" in master.log(), "it is skipped")
     master.hook("again", "chain")
     farm.wait(lambda: farm.scheduled("after") == ["again"], "it is scheduled")
 
