@@ -18,7 +18,8 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn
-from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.notes import note, note_error
+from holdfast.buildbot.core.outage import Withheld, is_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
 from holdfast.buildbot.shared.database.rows import Rows
@@ -39,6 +40,9 @@ PAGE = 500
 SECOND_S = 4.0
 """How long a master leaves a free row to the master with the lowest id, in seconds. That keeps the
 start and the end of a build in order."""
+KEPT_MAX = 500
+"""How many messages that no row can hold wait in memory. The oldest are dropped."""
+_NO_MESSAGE = object()
 
 
 class _Row(NamedTuple):
@@ -67,6 +71,10 @@ class Reports:
         self._subscriptions: dict[int, list[Subscription]] = {}
         """Keyed by the reporter's object. A removed reporter is kept, so that its rows are
         freed."""
+        self._gated: set[int] = set()
+        """The reporters that run only on the active master."""
+        self._kept: dict[tuple[int, str], Any] = {}
+        """Messages by their rows."""
         self._in_flight: dict[int, set[str]] = {}
         self._free_since: dict[_Row, float] = {}
         self._is_idle = False
@@ -75,15 +83,25 @@ class Reports:
 
     @property
     def wanted(self) -> Configured:
-        """The current subscriptions."""
-        return Configured(
-            reporters=frozenset(
-                (objectid, one.filter)
-                for objectid, subscriptions in self._subscriptions.items()
-                for one in subscriptions
-                if one.callback is not None
-            )
-        )
+        """The current subscriptions, and those of the reporters that wait for the role.
+
+        Otherwise their rows would be deleted together with the last active master.
+        """
+        live = {(id_, one.filter) for id_ in self._subscriptions for one in self._live(id_)}
+        waiting = {objectid for objectid in self._gated if not self._live(objectid)}
+        inherited = {one for one in self._registry.reporters if one[0] in waiting}
+        return Configured(reporters=frozenset(live | inherited))
+
+    async def set_gated(self, names: list[str]) -> None:
+        """Names the reporters that run only on the active master."""
+        state = self._master.db.state
+        self._gated = {await state.getObjectId(name, REPORTS_CLASS) for name in names}
+
+    def keep(self, objectid: int, name: str, message: Any) -> None:
+        """Keeps the message of one of this master's rows, which cannot hold it."""
+        self._kept[objectid, name] = message
+        if len(self._kept) > KEPT_MAX:
+            del self._kept[next(iter(self._kept))]
 
     def start(self) -> None:
         """Starts delivering, including the rows from this master's last run."""
@@ -95,9 +113,8 @@ class Reports:
     async def subscribe(self, reporter: ReporterBase, filter_: Filter) -> Subscription:
         """Replaces a reporter's subscription to the message queue."""
         objectid = await self._master.db.state.getObjectId(reporter.name, REPORTS_CLASS)
-        live = [one for one in self._subscriptions.get(objectid, ()) if one.callback is not None]
         subscription = Subscription(adapter.messages.consumer_of(reporter), filter_)
-        self._subscriptions[objectid] = [*live, subscription]
+        self._subscriptions[objectid] = [*self._live(objectid), subscription]
         self._registry.add(self.wanted)
         self.loop.wake()
         return subscription
@@ -119,9 +136,12 @@ class Reports:
             await task.deferLater(steady(reactor), 0.05)
             await self._sweep()
 
+    def _live(self, objectid: int) -> list[Subscription]:
+        return [one for one in self._subscriptions.get(objectid, ()) if one.callback is not None]
+
     def _callback(self, objectid: int, key: batches.Key) -> Callable[..., Any] | None:
-        for one in self._subscriptions.get(objectid, ()):
-            if one.callback is not None and tuplematch.matchTuple(key, one.filter):
+        for one in self._live(objectid):
+            if tuplematch.matchTuple(key, one.filter):
                 return one.callback
         return None
 
@@ -157,7 +177,8 @@ class Reports:
         if self._callback(row.objectid, key) is None:
             if self._master.initLock.locked:
                 return
-            if not any(
+            is_only_here = row.objectid in self._gated and self._live(row.objectid)
+            if is_only_here or not any(
                 objectid == row.objectid and tuplematch.matchTuple(key, filter_)
                 for objectid, filter_ in self._registry.reporters
             ):
@@ -168,7 +189,7 @@ class Reports:
         is_free = holder not in members or self._peers.is_silent(holder)
         if holder != me and not (is_free and await self._has_waited(row, report, members)):
             return
-        message = await self._message(key, report["message"], is_late=holder not in (me, None))
+        message = await self._message(row, report)
         # Also checks that this master still owns the row, in case it was suspended.
         mine = row._replace(text=batches.encode({**report, "master": me}))
         if await self._swap(row, mine.text):
@@ -178,7 +199,7 @@ class Reports:
     async def _has_waited(self, row: _Row, report: Any, members: set[int]) -> bool:
         """Whether this master is preferred for a free row, or has waited for the preferred one."""
         me, now = self._master.masterid, time.monotonic()
-        if now >= self._free_since.setdefault(row, now) + SECOND_S:
+        if row.objectid in self._gated or now >= self._free_since.setdefault(row, now) + SECOND_S:
             return True
         candidates = {me} | {
             masterid
@@ -189,10 +210,24 @@ class Reports:
         builderid = _needed_builder(report["key"], report["message"])
         if builderid is not None and len(candidates) > 1:
             builder = await self._master.db.builders.getBuilder(builderid)
-            candidates = candidates.intersection(builder.masterids) or candidates
+            candidates = candidates.intersection(builder.masterids if builder else ()) or candidates
         return bool(me == min(candidates))
 
-    async def _message(self, key: batches.Key, stored: Any, *, is_late: bool) -> Any:
+    async def _message(self, row: _Row, report: Any) -> Any:
+        """Returns the message of a row. Only an outage may keep the later rows waiting."""
+        if (row.objectid, row.name) in self._kept:
+            return self._kept[row.objectid, row.name]
+        key, is_late = tuple(report["key"]), report["master"] not in (self._master.masterid, None)
+        try:
+            message = await self._load(key, report["message"], is_late=is_late)
+        except Exception as error:
+            if isinstance(error, Withheld) or is_outage(error):
+                raise
+            note(f"message {key!r} is not reported: no row could hold it ({error!r})")
+            return _NO_MESSAGE
+        return _NO_MESSAGE if message is None else message
+
+    async def _load(self, key: batches.Key, stored: Any, *, is_late: bool) -> Any:
         """Returns the message of an event, or None if it is no longer worth reporting."""
         get = self._master.data.get
         if stored is None:
@@ -211,11 +246,12 @@ class Reports:
             callback = self._callback(row.objectid, key)
             if callback is None:
                 return
+            self._kept.pop((row.objectid, row.name), None)
             try:
-                if message is not None:
+                if message is not _NO_MESSAGE:
                     await defer.maybeDeferred(callback, key, message)
             except Exception as error:
-                note(f"the report of {key} has failed, and is not repeated: {error!r}")
+                note_error(error, f"reporting {key}, which is not repeated")
             rows = Rows(self._master.db, row.objectid)
             await self._master.db.pool.do_with_transaction(rows.delete, row.name)
         finally:
@@ -231,6 +267,9 @@ class Reports:
 
 def _needed_builder(key: batches.Key, message: Any) -> int | None:
     """Buildbot can report a build request only on a master that has its builder."""
-    if key[0] != "buildrequests" or message is None:
+    if key[0] != "buildrequests":
         return None
-    return int(message["builderid"] if isinstance(message, dict) else message.builderid)
+    # A site's own message may have any form.
+    is_dict = isinstance(message, dict)
+    found = message.get("builderid") if is_dict else getattr(message, "builderid", None)
+    return found if isinstance(found, int) else None

@@ -16,7 +16,6 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import spawn
-from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX, Rows
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended
 from holdfast.buildbot.shared.messages import batches
@@ -33,6 +32,9 @@ QUEUED = ("holdfast", "reports", "queued")
 """The message announcing that a report is waiting for another master."""
 _FREE = '{"master":null'
 _IN_TRANSACTION = (("builds", None, "finished"), ("buildsets", None, "complete"))
+_OF_BUILDBOT = ("buildrequests", "builds", "buildsets", "changes", "workers")
+_READ_LATER = object()
+"""Stands for the message of an event that is queued before its message exists."""
 
 Texts = dict[int, dict[str, str]]
 """New rows, by the object of the reporter."""
@@ -83,7 +85,7 @@ class Events:
     async def _with(
         self, table: sa.Table, key: batches.Key, end: Callable[..., Any], *args: Any, **kw: Any
     ) -> Any:
-        texts = self._texts(key, None)
+        texts = self._texts(key, _READ_LATER)
 
         def queue(conn: sa.Connection, result: Any) -> None:
             # If two masters complete a buildset at once, one of them changes no row.
@@ -114,20 +116,31 @@ class Events:
         objectids = {one for one, filter_ in wanted if tuplematch.matchTuple(key, filter_)}
         if not objectids:
             return {}
-        try:
-            is_large = len(batches.encode(message)) > VALUE_BYTES_MAX
-        except (TypeError, ValueError) as error:
-            note(f"message {key!r} is not reported: {error}")
-            return {}
+        stored, is_whole = _storable(key, message)
         name = f"{time.time_ns():016x}-{next(self._numbers):08x}-{secrets.token_hex(4)}"
         texts = {}
         for objectid in objectids:
             # The producer reports if it can, because its reporter is configured for its builders.
             is_mine = self._reports.can_report(objectid, key, message)
+            if is_mine and not is_whole:
+                self._reports.keep(objectid, name, message)
             report = {
                 "master": self._master.masterid if is_mine else None,
                 "key": key,
-                "message": None if is_large else message,
+                "message": stored,
             }
             texts[objectid] = {name: batches.encode(report)}
         return texts
+
+
+def _storable(key: batches.Key, message: Any) -> tuple[Any, bool]:
+    """Returns what a row holds of a message, and whether a reporter needs no more than that."""
+    if message is _READ_LATER:
+        return None, True
+    try:
+        text = batches.encode(message)
+        if message is None or len(text) > VALUE_BYTES_MAX:
+            return None, False
+        return message, key[0] in _OF_BUILDBOT or bool(batches.decode(text) == message)
+    except (TypeError, ValueError, RecursionError):
+        return None, False
