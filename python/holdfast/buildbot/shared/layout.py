@@ -179,8 +179,8 @@ class Shared:
 
     @property
     def warnings(self) -> list[str]:
-        """What the start has found wrong with the database."""
-        return self._feed.warnings
+        """What the start has found wrong with the database, and the skipped changes."""
+        return [*self._feed.warnings, *self._skipped.warnings]
 
     def database_wait_s(self) -> float:
         """Returns how long this master has been waiting for an answer of its database."""
@@ -455,6 +455,8 @@ class Shared:
     async def _apply(self, apply: Call, new_config: Any) -> None:
         self._resumption.configure(new_config)
         await self._expect(new_config)
+        if self._role is not None:
+            await self._reports.set_gated(self._role.gated_reporters(new_config))
         await apply(new_config)
         if self._is_joined:
             self._registry.replace(self._configured | self._reports.wanted)

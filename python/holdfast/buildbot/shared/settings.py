@@ -25,10 +25,14 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
                 yield f"util.HoldfastOne({service.name!r}) needs {_PLUGIN}"
         return
     plugin = plugins_in(config)[0]
+    others = {*config.schedulers, *(one.name for one in config.change_sources)}
     for name in sorted(plugin.everywhere):
-        if name not in config.services:
-            yield f"everywhere names {name!r}, but the services are {sorted(config.services)}"
-        elif isinstance(config.services[name], HoldfastOne):
+        if name not in config.services and name not in others:
+            yield (
+                f"everywhere names {name!r}, which is no scheduler or change source, and the "
+                f"services are {sorted(config.services)}"
+            )
+        elif isinstance(config.services.get(name), HoldfastOne):
             yield f"everywhere names {name!r}, but util.HoldfastOne runs it on one master"
     if plugin.supervision is not None:
         # Buildbot's checks for a single master stay on, and a frozen twin is killed.

@@ -67,15 +67,21 @@ class Bus:
         self._ids: _Objects | None = None
         self._sending: defer.Deferred[None] = defer.succeed(None)
         self._is_sending = False
+        self._is_writing = False
         self._is_in_trouble = False
         self._listening = spawn(self._listen(), "receiving messages")
         self._tidying = spawn(self.forget(_masterid(me), me), "deleting an earlier run's messages")
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a message that other masters act on may still be on its way to the cluster."""
+        return (self._outbox.is_urgent or self._is_writing) and not self._is_in_trouble
 
     def send(self, key: batches.Key, body: Any) -> None:
         """Sends a message to the other masters. Never waits, and never fails."""
         try:
             self._outbox.put(key, batches.encode(body), self._clock.seconds())
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, RecursionError) as error:
             note(f"message {key!r} is not sent to other masters: {error}")
             return
         if not self._is_sending:
@@ -127,9 +133,10 @@ class Bus:
                 await task.deferLater(self._clock, GATHER_S)
             while self._outbox:
                 await self._gather()
-                taken_at = self._clock.seconds()
+                taken_at, self._is_writing = self._clock.seconds(), self._outbox.is_urgent
                 for value in self._outbox.take(taken_at):
                     await self._write(value, taken_at + batches.AGE_MAX_S)
+                self._is_writing = False
                 if self._outbox.dropped and not self._is_in_trouble:
                     note(f"{self._outbox.dropped:,} messages were dropped: the cluster was away")
                     self._outbox.dropped = 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot.mq.simple import SimpleMQ
 from buildbot.util import tuplematch
@@ -18,6 +18,8 @@ class HoldfastMQ(SimpleMQ):
 
     bus: Bus | None = None
     """Set by the plug-in while it runs."""
+    divert: Callable[[tuple[str, ...], Any, list[Any]], list[Any]] | None = None
+    """Gets each message with its consumers, and returns those that it does not serve itself."""
 
     def produce(self, routingKey: tuple[str, ...], data: Any) -> None:  # noqa: N803
         """Publishes a message."""
@@ -31,6 +33,6 @@ class HoldfastMQ(SimpleMQ):
         if self.debug:
             note(f"message {key}: {data!r}")
         # Iterate over a copy: a consumer that unsubscribes would make the loop skip the next one.
-        for consumer in list(self.qrefs):
-            if tuplematch.matchTuple(key, consumer.filter):
-                self.invokeQref(consumer, key, data)
+        consumers = [one for one in self.qrefs if tuplematch.matchTuple(key, one.filter)]
+        for consumer in self.divert(key, data, consumers) if self.divert else consumers:
+            self.invokeQref(consumer, key, data)

@@ -28,6 +28,7 @@ from holdfast.buildbot.gates.builds import Builds, Rules, running_builds
 from holdfast.buildbot.gates.footprints import Footprints
 from holdfast.buildbot.gates.leftovers import Leftovers
 from holdfast.buildbot.gates.locks import Locks
+from holdfast.buildbot.gates.pings import Pings
 from holdfast.buildbot.gates.ports import Ports
 from holdfast.buildbot.gates.reconfiguration import Reconfiguration
 from holdfast.buildbot.gates.services import Services
@@ -39,6 +40,7 @@ from holdfast.buildbot.shared.database.stillness import Stillness
 from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.standby import configuration
 from holdfast.buildbot.shared.standby.drain import Drain
+from holdfast.buildbot.shared.standby.events import ServiceEvents
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -96,11 +98,14 @@ class Role:
         self._is_standing_in = False
         """Whether its heir has died. The clean stop then waits for another one."""
         self._clean_stops = 0
+        self._is_stop_ours = False
+        """Whether this class has set the botmaster's ``shuttingDown``."""
         # Never undone, because only a restart changes the setting.
         patches = Patches()
         is_supervised = supervision is not None
         self._ports = Ports(master, patches, self._is_sole, is_lent=is_supervised)
         self._services = Services(master, patches)
+        self._events = ServiceEvents(master, patches, self._services)
         self._workers = Workers(master, patches)
         self._unusable = Unusable(master)
         self._builds = Builds(
@@ -133,6 +138,10 @@ class Role:
     def stands_by(self) -> bool:
         """Whether this master neither has the role nor drains."""
         return self._state is State.STANDBY
+
+    def gated_reporters(self, config: Any) -> list[str]:
+        """Returns the names of the reporters that run only on the active master."""
+        return self._services.reporters(config)
 
     async def stop(self) -> None:
         """Hands the role to a ready heir, before Buildbot begins to stop."""
@@ -291,7 +300,7 @@ class Role:
         if not self._has_claim:
             return
         await self._workers.read_pauses()
-        await self._services.open()
+        await self._events.open()
         if self._is_stopping:
             return
         note("this master is the active one")
@@ -315,7 +324,7 @@ class Role:
         self._workers.close()
         if not self._is_stopping:
             self._claims.rest()
-        await self._services.close()
+        await self._events.drain()
         if is_forced:
             await self._claims.evict()
         await self._drain.begin()
@@ -337,6 +346,7 @@ class Role:
         if not (self._is_leaving or has_work):
             # The clean stop was cancelled.
             self._state = State.STANDBY
+            await self._services.close()
             await master.db.pool.do_with_transaction(self._rows.end_drain)
         self._apply()
 
@@ -409,20 +419,31 @@ class Role:
         """Replaces ``buildbot stop --clean``. Buildbot's own would ignore a later SIGTERM."""
         botmaster, reactor = self._master.botmaster, self._master.reactor
         if quickMode:
-            botmaster.shuttingDown = False
+            if self._is_stop_ours:
+                botmaster.shuttingDown = self._is_stop_ours = False
             await shut_down(quickMode, stopReactor)
             return
         note("stopping when the running builds have ended")
+        self._is_stop_ours |= not botmaster.shuttingDown
         botmaster.shuttingDown, self._is_standing_in = True, False
         self._clean_stops += 1
         nth = self._clean_stops
         self._apply()
         self.loop.wake()
+        pings = Pings(self._master)
+        if self._state is State.ACTIVE and not self._has_ready_peer:
+            # There is no drain, and Buildbot's own stop does the same.
+            pings.abort(after_s=0)
 
         def is_void() -> bool:
             return self._is_stopping or not botmaster.shuttingDown or nth != self._clean_stops
 
-        await wait_until(reactor, lambda: is_void() or self._is_finished())
+        def is_over() -> bool:
+            if not (is_void() or (self._is_standing_in and self._state is State.ACTIVE)):
+                pings.abort()
+            return is_void() or self._is_finished()
+
+        await wait_until(reactor, is_over)
         if stopReactor and not is_void():
             self._is_stopping = True
             self._apply()

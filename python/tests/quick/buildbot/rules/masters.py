@@ -32,6 +32,7 @@ from holdfast.buildbot.shared.database.role import RoleRows
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.transactions import Transactions
 from holdfast.buildbot.shared.failover.peers import Peers
+from holdfast.buildbot.shared.messages.mq import HoldfastMQ
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.standby import configuration, role
@@ -113,7 +114,8 @@ class Master(BuildMaster):
         """What a reconfiguration waits for."""
         self.builds = []
         self.botmaster.builders["b"] = SimpleNamespace(building=self.builds, config=None)
-        self.mq.produce = lambda *_: None
+        queue = self.mq.impl = HoldfastMQ()
+        self.mq.produce, self.mq.startConsuming = queue.produce, queue.startConsuming
         db = self.db
         db.pool = Pool(world.engine())
         db.upsert = sautils.get_upsert_method(db.pool.engine)

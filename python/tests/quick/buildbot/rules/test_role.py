@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from buildbot.locks import MasterLock
+from buildbot.process.workerforbuilder import WorkerForBuilder
+from twisted.internet import defer
 
 
 def drain(world):
@@ -85,6 +89,46 @@ def test_only_one_master_drains_and_it_exits_after_its_builds(world):
     old.builds.clear()
     world.wait()
     assert old.reactor.is_stopped
+
+
+def ping(master):
+    """Makes a master's build wait for a ping, and returns the worker's answer."""
+    [build], answer = master.builds, defer.Deferred()
+    slot = build.workerforbuilder = WorkerForBuilder(SimpleNamespace(name="b"))
+    slot.worker = SimpleNamespace(conn=SimpleNamespace(remotePrint=lambda **_: answer))
+    build.workername = "w"
+    slot.ping().addErrback(lambda _: master.builds.remove(build))
+    return answer
+
+
+def test_drain_aborts_only_a_ping_that_is_unanswered_for_ten_seconds(world):
+    old, _ = drain(world)
+    answer = ping(old)
+    world.wait(9.5)
+    answer.callback(None)
+    ping(old)
+    world.wait(9.5)
+    assert old.builds
+    world.wait(1.5)
+    assert old.reactor.is_stopped
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_clean_stop_aborts_a_ping_at_once_only_without_a_standby(world, has_standby):
+    old, *_ = (world.start() for _ in range(1 + has_standby))
+    world.wait()
+    old.begin_build()
+    ping(old)
+    old.botmaster.cleanShutdown()
+    assert bool(old.builds) == has_standby
+
+
+def test_stop_follows_a_quick_shutdown_of_the_sites_code(world):
+    botmaster = world.start().botmaster
+    botmaster.brd.startService()
+    for is_quick in (False, True, False, True):
+        world.result(botmaster.cleanShutdown(quickMode=is_quick, stopReactor=False))
+    assert botmaster.brd.parent is None
 
 
 def test_draining_master_outlives_a_silent_heir_and_takes_the_role_back(world):

@@ -25,6 +25,29 @@ class Source(Bot, ChangeSource):
     name = "source"
 
 
+class Eager(ChangeSource):
+    def startService(self):  # noqa: N802
+        return super().startService()
+
+
+def test_source_with_its_own_start_waits_for_the_role_unless_it_runs_everywhere(world):
+    world.start()
+    standby = world.start(bot := Bot())
+    sources = standby.config.change_sources = [Eager(name="gated"), Eager(name="free"), Source()]
+    standby.config.services["Holdfast"].everywhere = {"free"}
+    world.result(standby.change_svc.reconfigServiceWithBuildbotConfig(standby.config))
+    services = standby.role._services
+    for change, running in [
+        (services.pause, [0, 0, 1, 1]),
+        (services.open, [1, 1, 1, 1]),
+        (services.pause, [0, 1, 1, 1]),
+        (services.close, [0, 0, 1, 1]),
+        (services.open, [1, 1, 1, 1]),
+    ]:
+        world.result(change())
+        assert [one.running for one in (bot, *sources)] == running
+
+
 def test_service_that_fails_is_reported_until_a_reconfiguration_starts_it(world):
     supervisor, starting = Supervisor(), defer.Deferred()
     master = world.start(Bot(lambda: starting), supervisor=supervisor)
