@@ -1,4 +1,4 @@
-"""The ``with`` blocks of a lease or a lock, in any flavour.
+"""The ``with`` blocks of a lease, a lock or a claim, in any flavour.
 
 Invariants:
 - A block begins only while the lease is live, and while no other block can end the lease or claim
@@ -12,30 +12,29 @@ from __future__ import annotations
 
 import logging
 import threading
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import task
 from holdfast._engine.task import wait
-from holdfast.errors import HoldfastError
+from holdfast.errors import ClaimEnded, HoldfastError
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast.changesources import Fence
+    from holdfast._holding import Holding
+    from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder
 
 log = logging.getLogger("holdfast")
 
 
 class Blocks:
-    """The blocks of one lease. Thread-safe."""
+    """The blocks of one lease or claim. Thread-safe."""
 
-    def __init__(self, lease: LeaseHolder) -> None:
+    def __init__(self, lease: Holding[Any]) -> None:
         self._lease = lease
         # One entry at most: `setdefault` lets only one of several threads in.
         self._entered: dict[None, object] = {}
-        # The change sources of `owning` blocks.
-        self._owned: set[int] = set()
 
     def enter(self) -> None:
         """Begins the block that ends the lease when it exits.
@@ -72,7 +71,24 @@ class Blocks:
             self._lease.check_unseen()
         return task.hand_over(lambda: self._left(was_live=was_live, is_failing=is_failing))
 
-    async def own(self, changesource_id: int) -> Fence:
+    async def _left(self, *, was_live: bool, is_failing: bool) -> None:
+        try:
+            if was_live:
+                await self._lease.freed()
+        except HoldfastError:
+            # A lease has logged it, and the release of a claim goes on.
+            if not is_failing:
+                raise
+
+
+class OwningBlocks:
+    """The ``owning`` blocks of one lease. Only the loss of the lease makes their end raise."""
+
+    def __init__(self, lease: LeaseHolder) -> None:
+        self._lease = lease
+        self._owned: set[int] = set()
+
+    async def own(self, changesource_id: int) -> HeldClaim:
         """Begins an ``owning`` block: waits in the queue for a change source.
 
         Raises:
@@ -85,39 +101,39 @@ class Blocks:
             )
         self._owned.add(changesource_id)
         try:
-            return await self._lease.await_claim(changesource_id)
+            return await self._lease.hold_claim(changesource_id)
         except BaseException:
             self._owned.remove(changesource_id)
             raise
 
-    def disown(self, fence: Fence, *, is_failing: bool = True) -> Future[None]:
-        """Ends an ``owning`` block; raises as :meth:`leave`, but through the future."""
+    def forgo(self, held: HeldClaim) -> None:
+        """Undoes :meth:`own` for a block that never began."""
+        self._owned.discard(held.fence.changesource_id)
+        self._lease.forgo(held)
+
+    def disown(self, held: HeldClaim, *, is_failing: bool) -> Future[None]:
+        """Ends a block; raises as :meth:`Blocks.leave`, but through the future."""
 
         async def shielded() -> None:
-            await wait(task.follow(task.start(self._disown(fence, is_failing=is_failing))))
+            await wait(task.follow(task.start(self._disown(held, is_failing=is_failing))))
 
         return task.hand_over(shielded)
 
-    async def _left(self, *, was_live: bool, is_failing: bool) -> None:
-        try:
-            if was_live:
-                await self._lease.freed()
-        except HoldfastError:
-            # The lease has logged it.
-            if not is_failing:
-                raise
-
-    async def _disown(self, fence: Fence, *, is_failing: bool) -> None:
-        lease, source = self._lease, fence.changesource_id
+    async def _disown(self, held: HeldClaim, *, is_failing: bool) -> None:
+        lease, source = self._lease, held.fence.changesource_id
+        self._owned.discard(source)
+        # The block has promised to release, even if the program has repeated the claim in it.
+        held.spares_bare = False
         try:
             if not lease.is_live:
                 if not is_failing:
                     lease.check_unseen()
-            elif lease.released.get(source) != fence and not await lease.release(fence):
-                log.warning("the claim on change source %d ended before its block did", source)
+            elif not held.is_given_up:
+                await held.release()
         except HoldfastError as error:
-            if not is_failing:
+            if isinstance(error, ClaimEnded):
+                log.warning("the claim on change source %d ended before its block did", source)
+            elif is_failing:
+                log.warning("cannot release change source %d: %s", source, error)
+            else:
                 raise
-            log.warning("cannot release change source %d: %s", source, error)
-        finally:
-            self._owned.discard(source)

@@ -14,8 +14,8 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast import _named_lock, lease, locks, watch
-from holdfast._blocks import Blocks
+from holdfast import _named_lock, held_claim, lease, locks, watch
+from holdfast._blocks import Blocks, OwningBlocks
 from holdfast._engine import arguments, task
 from holdfast._engine.context import Context
 from holdfast._engine.credential import hide_tokens, namespace_of, path_of
@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
-    from holdfast.changesources import LockFence
+    from holdfast._holding import Holding
+    from holdfast.changesources import Fence, LockFence
     from holdfast.instance import Instance
     from holdfast.masters import Lease
 
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 Core = TypeVar("Core")
 T = TypeVar("T")
 F = TypeVar("F")
-Grant = TypeVar("Grant", bound="LeaseFacade | LockFacade")
+Grant = TypeVar("Grant", bound="LeaseFacade | LockFacade | ClaimFacade")
 Self = TypeVar("Self", bound="ClientFacade")
 
 DEFAULT_ENDPOINT = "127.0.0.1:7480"
@@ -110,16 +111,21 @@ def wrapped(operation: task.Make[Core], kind: Callable[[Core], Grant]) -> task.M
     return wrap
 
 
-def give_up(granted: LeaseFacade | LockFacade) -> None:
-    """Ends a lease or a lock that did not reach its caller."""
+def give_up(granted: LeaseFacade | LockFacade | ClaimFacade) -> None:
+    """Ends a lease or a lock that did not reach its caller, or anything whose block has failed."""
     granted._lease.give_up()
+
+
+def forgo(granted: ClaimFacade) -> None:
+    """Undoes a claim that did not reach its caller."""
+    granted._core.lease.forgo(granted._core)
 
 
 class _Leased(Facade[Core]):
     """Something that lasts as long as a lease."""
 
     @property
-    def _lease(self) -> lease.LeaseHolder:
+    def _lease(self) -> Holding[Any]:
         raise NotImplementedError
 
     @property
@@ -143,7 +149,7 @@ class _Leased(Facade[Core]):
         self._lease.on_lost(callback)
 
 
-def _is_seen_live(holder: lease.LeaseHolder) -> bool:
+def _is_seen_live(holder: Holding[Any]) -> bool:
     """Whether a lease is live. If not, records that the program has seen the loss."""
     if holder.is_live:
         return True
@@ -157,6 +163,7 @@ class LeaseFacade(_Leased[lease.LeaseHolder]):
     def __init__(self, core: lease.LeaseHolder) -> None:
         super().__init__(core)
         self._blocks = Blocks(core)
+        self._owning = OwningBlocks(core)
 
     @property
     def _lease(self) -> lease.LeaseHolder:
@@ -176,6 +183,23 @@ class LeaseFacade(_Leased[lease.LeaseHolder]):
     def remaining(self) -> float:
         """Time until the lease expires unless it is renewed, in seconds."""
         return self._core.life.remaining() if self.is_live else 0.0
+
+
+class ClaimFacade(_Leased[held_claim.HeldClaim]):
+    """The non-blocking methods of a held claim."""
+
+    def __init__(self, core: held_claim.HeldClaim) -> None:
+        super().__init__(core)
+        self._blocks = Blocks(core)
+
+    @property
+    def _lease(self) -> held_claim.HeldClaim:
+        return self._core
+
+    @property
+    def fence(self) -> Fence:
+        """Proof of ownership, for writes: ``fence=claim.fence``."""
+        return self._core.fence
 
 
 class LockFacade(_Leased[locks.HeldLock]):

@@ -1,4 +1,4 @@
-"""Waits in the queue for a change source or a lock, under a lease.
+"""Waits in the queue for a lock, under a lease.
 
 The cluster pushes the grant as a change. A repeated request keeps its place in the queue, so a
 waiter repeats it whenever its watch may have missed something.
@@ -35,7 +35,7 @@ async def wait_in_queue(
     ask: Callable[[], Awaitable[T | None]],
     grant_in: Callable[[Event], Awaitable[T | None]],
     *,
-    asked_after: int | None = None,
+    asked_after: int,
 ) -> T:
     """Waits for a grant, even while the cluster does not answer.
 
@@ -44,16 +44,15 @@ async def wait_in_queue(
         what: a filter that matches the grant.
         ask: asks for the grant; None if the lease now waits in the queue.
         grant_in: extracts this lease's grant from a change, or returns None.
-        asked_after: if the lease is already in the queue, a revision before it asked.
+        asked_after: a revision before the lease joined the queue.
 
     Raises:
         LeaseLost: the lease is lost before or during the call.
     """
-    progress = min(max(lease.lease.ttl / 3, PROGRESS_SECONDS), _PROGRESS_MAX)
 
     async def watch_from(revision: int | None) -> T:
         # Open the watch before asking, so that no grant is missed.
-        watch = await Watch.open(lease.context, [what], revision, progress)
+        watch = await Watch.open(lease.context, [what], revision, progress_for(lease))
         try:
             granted = await ask() if revision is None else None
             while granted is None:
@@ -63,7 +62,7 @@ async def wait_in_queue(
             watch.close()
 
     async def stand() -> T:
-        revision = None if asked_after is None else asked_after + 1
+        revision: int | None = asked_after + 1
         while True:
             try:
                 return await watch_from(revision)
@@ -73,6 +72,11 @@ async def wait_in_queue(
             await task.sleep(pause(lease.lease.ttl))
 
     return await lease.guard(stand())
+
+
+def progress_for(lease: LeaseHolder) -> float:
+    """The interval of progress messages on a watch of this lease, in seconds."""
+    return min(max(lease.lease.ttl / 3, PROGRESS_SECONDS), _PROGRESS_MAX)
 
 
 async def _next(watch: Watch) -> Event:

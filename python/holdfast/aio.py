@@ -10,14 +10,27 @@ import asyncio
 import contextlib
 import inspect
 from concurrent.futures import Future
+from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
-from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
+from holdfast import (
+    changesources,
+    cluster,
+    held_claim,
+    lease,
+    locks,
+    masters,
+    removal,
+    state,
+    transfer,
+    watch,
+)
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Opening, enterable
 from holdfast._flavour import (
     CLOSE_SECONDS,
+    ClaimFacade,
     ClientFacade,
     Facade,
     LeaseFacade,
@@ -26,6 +39,7 @@ from holdfast._flavour import (
     WatchFacade,
     binding,
     documented,
+    forgo,
     give_up,
     wrapped,
     wrapping,
@@ -38,6 +52,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._holding import Holding
     from holdfast.changesources import Fence
     from holdfast.exclusive import Creator
     from holdfast.instance import Instance
@@ -90,7 +105,7 @@ def _holding(
     return enterable(method)
 
 
-async def _lost(holder: lease.LeaseHolder) -> Loss:
+async def _lost(holder: Holding[Any]) -> Loss:
     loss = await asyncio.wrap_future(task.start(holder.lost()))
     assert loss is not None  # without a time-out
     holder.is_loss_seen = True
@@ -235,15 +250,25 @@ class LeaseHolder(LeaseFacade):
     flight.
     """
 
-    claim = awaitable(lease.LeaseHolder.claim)
     release = awaitable(lease.LeaseHolder.release)
     set_fenced = awaitable(lease.LeaseHolder.set_fenced)
     close = awaitable(lease.LeaseHolder.close)
 
+    async def claim(self, changesource_id: int) -> Fence:
+        """See ``holdfast.lease.LeaseHolder.claim``."""
+        claiming = self._core.claim(changesource_id)
+        return await _or_undone(claiming, self._core.forgo)
+
     async def await_claim(self, changesource_id: int) -> Fence:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = self._core.await_claim(changesource_id)
-        return await _or_undone(claiming, lambda _: self._core.leave_queue(changesource_id))
+        return await _or_undone(claiming, self._core.forgo)
+
+    @enterable
+    async def hold_claim(self, changesource_id: int) -> HeldClaim:
+        """See ``holdfast.lease.LeaseHolder.hold_claim``."""
+        holding = wrapped(partial(self._core.hold_claim, changesource_id), HeldClaim)
+        return await _or_undone(holding, forgo)
 
     async def lost(self) -> Loss:
         """Waits until the lease is lost, and returns why."""
@@ -253,20 +278,45 @@ class LeaseHolder(LeaseFacade):
     async def owning(self, changesource_id: int) -> AsyncIterator[Fence]:
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
+        If an operator moves the change source, the block goes on and a warning is logged. Use
+        :meth:`hold_claim` to be told.
+
         Raises:
             LeaseLost: the lease was lost before or during the call, or in the block without the
                 program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
-        fence = await _or_undone(self._blocks.own(changesource_id), self._blocks.disown)
+        held = await _or_undone(self._owning.own(changesource_id), self._owning.forgo)
         is_failing = True
         try:
-            yield fence
+            yield held.fence
             is_failing = False
         finally:
-            await asyncio.wrap_future(self._blocks.disown(fence, is_failing=is_failing))
+            await asyncio.wrap_future(self._owning.disown(held, is_failing=is_failing))
 
     async def __aenter__(self) -> LeaseHolder:
+        self._blocks.enter()
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        await asyncio.wrap_future(self._blocks.leave(is_failing=kind is not None))
+
+
+class HeldClaim(ClaimFacade):
+    """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
+
+    Its ``async with`` block can be entered once, and frees the claim at its end. Leaving it raises
+    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
+    in flight.
+    """
+
+    release = awaitable(held_claim.HeldClaim.release)
+
+    async def lost(self) -> Loss:
+        """Waits until the claim is lost, and returns why."""
+        return await _lost(self._lease)
+
+    async def __aenter__(self) -> HeldClaim:
         self._blocks.enter()
         return self
 

@@ -9,15 +9,19 @@ step and under one token.
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Union
 
+from holdfast import _ledger
 from holdfast._engine import arguments
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header
 from holdfast.masters import malformed
 
 if TYPE_CHECKING:
+    from holdfast._call import Call, Req
+    from holdfast._claims import Claims
     from holdfast._engine.context import Context
 
 
@@ -108,7 +112,9 @@ class ChangeSources:
             changesource_id=changesource_id,
             master_id=master_id,
         )
-        done = await self._context.write(calls.SET_CHANGE_SOURCE_MASTER, request)
+        leases = _ledger.enrolled(self._context)
+        own = next((one for one in leases if one.holder.lease.master_id == master_id), None)
+        done = await self._ask(own, changesource_id, calls.SET_CHANGE_SOURCE_MASTER, request)
         if done.WhichOneof("outcome") == "already_claimed":
             raise AlreadyClaimed(_claimant(done.already_claimed), Header.of(done.header))
         return done.token
@@ -152,7 +158,7 @@ class ChangeSources:
         request = changesources_pb2.ClaimRequest(
             namespace=self._context.namespace, changesource_id=changesource_id, lease_id=lease_id
         )
-        claimed = await self._context.write(calls.CLAIM, request)
+        claimed = await self._ask(self._own(lease_id), changesource_id, calls.CLAIM, request)
         header = Header.of(claimed.header)
         outcome = claimed.WhichOneof("outcome")
         if outcome == "token":
@@ -168,7 +174,10 @@ class ChangeSources:
             changesource_id=fence.changesource_id,
             token=fence.token,
         )
-        return (await self._context.write(calls.RELEASE, request)).released
+        with contextlib.ExitStack() as releasing:
+            for own in _ledger.enrolled(self._context):
+                releasing.enter_context(own.released_directly(fence))
+            return (await self._context.write(calls.RELEASE, request)).released
 
     async def await_claim(self, lease_id: int, changesource_id: int) -> Fence | Waiting:
         """Claims a change source under a lease, or puts the lease in the queue for it.
@@ -183,7 +192,7 @@ class ChangeSources:
         request = changesources_pb2.AwaitClaimRequest(
             namespace=self._context.namespace, changesource_id=changesource_id, lease_id=lease_id
         )
-        asked = await self._context.write(calls.AWAIT_CLAIM, request)
+        asked = await self._ask(self._own(lease_id), changesource_id, calls.AWAIT_CLAIM, request)
         outcome = asked.WhichOneof("outcome")
         if outcome == "token":
             return Fence(changesource_id, asked.token)
@@ -196,7 +205,9 @@ class ChangeSources:
         request = changesources_pb2.StopAwaitingRequest(
             namespace=self._context.namespace, changesource_id=changesource_id, lease_id=lease_id
         )
-        return (await self._context.write(calls.STOP_AWAITING, request)).waited
+        own = self._own(lease_id)
+        with own.stopped_directly(changesource_id) if own else contextlib.nullcontext():
+            return (await self._context.write(calls.STOP_AWAITING, request)).waited
 
     async def set_group(self, changesource_id: int, group: str | None) -> bool:
         """Puts a change source into a group; None removes it from its group.
@@ -212,6 +223,18 @@ class ChangeSources:
             namespace=self._context.namespace, changesource_id=changesource_id, group=group
         )
         return (await self._context.write(calls.SET_GROUP, request)).changed
+
+    def _own(self, lease_id: int) -> Claims | None:
+        """The claims of a lease, if this client keeps it alive."""
+        leases = _ledger.enrolled(self._context)
+        return next((one for one in leases if one.holder.lease.id == lease_id), None)
+
+    async def _ask(
+        self, own: Claims | None, source: int, call: Call[Req, _ledger.Answer], request: Req
+    ) -> _ledger.Answer:
+        if own is None:
+            return await self._context.write(call, request)
+        return await own.ask_directly(self._context, source, call, request)
 
 
 def _claimant(claimant: changesources_pb2.Claimant) -> Claimant:

@@ -11,6 +11,7 @@ from holdfast import changesources, cluster, lease, locks, masters, removal, sta
 from holdfast._engine import loop, task, waiting
 from holdfast._flavour import (
     CLOSE_SECONDS,
+    ClaimFacade,
     ClientFacade,
     Facade,
     LeaseFacade,
@@ -19,6 +20,7 @@ from holdfast._flavour import (
     WatchFacade,
     binding,
     documented,
+    forgo,
     give_up,
     wrapped,
     wrapping,
@@ -183,7 +185,6 @@ class LeaseHolder(LeaseFacade):
     flight.
     """
 
-    claim = blocking(lease.LeaseHolder.claim)
     release = blocking(lease.LeaseHolder.release)
     set_fenced = blocking(lease.LeaseHolder.set_fenced)
     wait_lost = blocking(lease.LeaseHolder.wait_lost)
@@ -194,29 +195,70 @@ class LeaseHolder(LeaseFacade):
         # In `__del__` on the package's thread, the answer cannot be awaited.
         return closing.result() if loop.can_wait() else 0
 
+    def claim(self, changesource_id: int) -> Fence:
+        """See ``holdfast.lease.LeaseHolder.claim``."""
+        claiming = partial(self._core.claim, changesource_id)
+        return waiting.run(claiming, self._core.forgo)
+
     def await_claim(self, changesource_id: int) -> Fence:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = partial(self._core.await_claim, changesource_id)
-        return waiting.run(claiming, lambda _: self._core.leave_queue(changesource_id))
+        return waiting.run(claiming, self._core.forgo)
+
+    def hold_claim(self, changesource_id: int) -> HeldClaim:
+        """See ``holdfast.lease.LeaseHolder.hold_claim``."""
+        holding = wrapped(partial(self._core.hold_claim, changesource_id), HeldClaim)
+        return waiting.run(holding, forgo)
 
     @contextlib.contextmanager
     def owning(self, changesource_id: int) -> Iterator[Fence]:
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
+
+        If an operator moves the change source, the block goes on and a warning is logged. Use
+        :meth:`hold_claim` to be told.
 
         Raises:
             LeaseLost: the lease was lost before or during the call, or in the block without the
                 program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
-        fence = waiting.run(partial(self._blocks.own, changesource_id), self._blocks.disown)
+        held = waiting.run(partial(self._owning.own, changesource_id), self._owning.forgo)
         is_failing = True
         try:
-            yield fence
+            yield held.fence
             is_failing = False
         finally:
-            waiting.finish(self._blocks.disown(fence, is_failing=is_failing))
+            waiting.finish(self._owning.disown(held, is_failing=is_failing))
 
     def __enter__(self) -> LeaseHolder:
+        self._blocks.enter()
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        try:
+            waiting.finish(self._blocks.leave(is_failing=kind is not None))
+        except BaseException:
+            give_up(self)  # A signal handler may have raised before the lease was ended.
+            raise
+
+
+class HeldClaim(ClaimFacade):
+    """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
+
+    Its ``with`` block can be entered once, and frees the claim at its end. Leaving it raises
+    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
+    in flight.
+    """
+
+    def release(self) -> None:
+        """See ``holdfast.held_claim.HeldClaim.release``."""
+        waiting.finish(task.hand_over(self._lease.closing()))
+
+    def wait_lost(self, seconds: float | None = None) -> Loss | None:
+        """Waits until the claim is lost and returns why, or None after ``seconds``."""
+        return waiting.run(partial(self._lease.wait_lost, seconds))
+
+    def __enter__(self) -> HeldClaim:
         self._blocks.enter()
         return self
 

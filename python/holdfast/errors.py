@@ -27,6 +27,7 @@ __all__ = [
     "Applied",
     "Attempt",
     "BadRequest",
+    "ClaimEnded",
     "Claimant",
     "Compacted",
     "CreationLost",
@@ -301,6 +302,13 @@ class LeaseLost(Refused):
     ) -> None:
         super().__init__(reason, message, fields, header)
         self.applied = applied
+
+
+class ClaimEnded(StaleFence, LeaseLost):
+    """The change source of a ``HeldClaim`` was moved or released. Its lease may still be live.
+
+    It is also a ``LeaseLost``, which a ``HeldLock`` raises in the same places.
+    """
 
 
 class AlreadyClaimed(Refused):

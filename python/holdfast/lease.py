@@ -26,16 +26,18 @@ import logging
 import math
 import os
 import threading
+from concurrent.futures import CancelledError
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from holdfast import _keeper
+from holdfast._claims import Claims
 from holdfast._engine import arguments, attach, boottime, loop, task
 from holdfast._engine.attach import Renewals, Span
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._engine.task import wait
-from holdfast._queue import wait_in_queue
+from holdfast._holding import Holding
 from holdfast._wire import calls, common_pb2, masters_pb2
 from holdfast.changesources import ChangeSources, Fence, LockFence
 from holdfast.errors import (
@@ -49,7 +51,6 @@ from holdfast.errors import (
 )
 from holdfast.masters import Lease, Masters
 from holdfast.state import State, Written
-from holdfast.watch import ChangeSourceChanged, ChangeSourceFilter
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -57,8 +58,8 @@ if TYPE_CHECKING:
     from typing import Any, Callable
 
     from holdfast._engine.context import Context
+    from holdfast.held_claim import HeldClaim
     from holdfast.instance import Instance
-    from holdfast.watch import Event
 
 __all__ = ["LeaseHolder", "Loss"]
 
@@ -71,12 +72,16 @@ T = TypeVar("T")
 
 
 @arguments.explained
-class LeaseHolder:
+class LeaseHolder(Holding[int]):
     """A live lease, of a master or for a lock.
 
     A thread of this package renews it after every third of its ttl. The operations are coroutines.
     A lease of a client ends when that client is closed, and when the program exits.
     """
+
+    _NOTHING = 0
+    claims: Claims
+    """Its change sources. Only the lease of a master has this."""
 
     def __init__(
         self,
@@ -86,6 +91,7 @@ class LeaseHolder:
         grace: float,
         life: Life,
     ) -> None:
+        super().__init__(life, f"lease {lease.id}")
         self._context = context
         self.renewer = renewer
         """The same cluster, with a separate session for leases, so that renewals never queue behind
@@ -93,7 +99,6 @@ class LeaseHolder:
         self.lease = lease
         self.grace = grace
         """In seconds; 0.0 for no grace."""
-        self.life = life
         self.instance: Instance | None = None
         """The master's instance. It stays locked while the lease is held: another process with the
         secret could end this lease, and this holder would not notice until its next renewal."""
@@ -101,24 +106,16 @@ class LeaseHolder:
         self._asked: task.Signal[bool] = task.Signal()
         self.renewals = Renewals()
         """The renewals that succeeded."""
-        self.subject = f"lease {lease.id}"
-        """The lease's name in messages."""
+        self.failure: HoldfastError | None = None
+        """Why the last renewal has failed, if it has."""
         self.fence: LockFence | None = None
         """The lock that is the only purpose of this lease. Each renewal asks if it still has it."""
         self._is_released = False
         self.is_released_here = False
         """Whether the holder's own client has asked to release :attr:`fence`."""
-        self.released: dict[int, Fence] = {}
-        """The last claim on each change source that :meth:`release` has ended."""
-        self.is_loss_seen = False
-        """Whether the program was told that the lease is lost, or has asked to be told."""
-        self.is_given_up = False
-        """Whether the program has ended the lease itself, before it was lost."""
-        self.user: int | None = None
-        """The id of the program's thread that got the lease, or entered its block."""
         self._pid = os.getpid()
-        # Lets `__del__`, which runs after the exit has freed the lease, close it without an error.
-        self._is_ended_by_exit = False
+        # Whether an abandoned renewal for the grace may still be applied.
+        self._may_shrink = False
         self._period = math.inf
         # When the lease was asked for; None once its renewals have started.
         self._began: float | None = None
@@ -225,103 +222,73 @@ class LeaseHolder:
             self.life.end(Loss.ENDED)
         return self.life.loss() is None
 
-    def check(self) -> None:
-        """As :attr:`is_live`.
-
-        Raises:
-            LeaseLost: the lease is no longer held.
-        """
-        if not self.is_live:
-            raise self._lost(Applied.NO)
-
-    def check_unseen(self) -> None:
-        """As :meth:`check`, unless the program has ended the lease or has seen its loss."""
-        if not (self.is_loss_seen or self.is_given_up or self._is_ended_by_exit):
-            self.check()
-
     @property
     def context(self) -> Context:
         """The client, with its time-out capped at the lease's remaining time."""
         return self._context.at_most(self.life.remaining())
 
-    async def lost(self, seconds: float | None = None) -> Loss | None:
-        """Waits until the lease is lost and returns why, or None after ``seconds``."""
-        # Check first: a forked child does not have the thread that signals the loss.
-        return self.life.loss() or await self.life.lost.wait(seconds)
-
-    async def wait_lost(self, seconds: float | None = None) -> Loss | None:
-        """Waits until it is lost and returns why, or None after ``seconds``."""
-        loss = await self.lost(seconds)
-        if loss is not None:
-            self.is_loss_seen = True
-        return loss
-
-    def on_lost(self, callback: Callable[[Loss], object]) -> None:
-        """Calls back on a separate thread once the lease is lost; at once if it is already lost."""
-
-        def call(told: Future[Loss]) -> None:
-            loop.start_thread(lambda: callback(told.result()), "holdfast-lost")
-
-        self.is_loss_seen = True
-        loss = self.life.loss()
-        told = self.life.lost.waiter() if loss is None else task.done(loss)
-        told.add_done_callback(call)
-
     async def claim(self, changesource_id: int) -> Fence:
         """Claims a change source. Repeating the claim returns the same token.
+
+        Cancelling undoes the call, as with :meth:`await_claim`. After ``OutcomeUnknown`` the lease
+        may own the change source; claim it again to find out.
 
         Raises:
             AlreadyClaimed: another lease or master owns it.
             LeaseLost: the lease is lost before or during the call.
         """
         sources = ChangeSources(self.context)
-        return await self.guard(sources.claim(self.lease.id, changesource_id))
+        try:
+            return await self.guard(sources.claim(self.lease.id, changesource_id))
+        except CancelledError:
+            self.claims.leave(changesource_id)
+            raise
 
     async def await_claim(self, changesource_id: int) -> Fence:
         """Waits in the queue for a change source, first come, first served, and claims it.
 
         Waits as long as the lease is live, even while no node can be reached or the cluster has no
         leader. Cancelling leaves the queue, and releases the change source if it was granted at the
-        same moment. So do not claim the same change source, or another one of its group, by other
-        means in the meantime.
+        same moment, unless another call of this client has it or waits for it under this lease.
+
+        Nothing tells the caller when an operator moves the change source; see :meth:`hold_claim`.
 
         Raises:
             LeaseLost: the lease is lost before or during the call.
             NotFound: the change source does not exist.
             LimitReached: the queue is full, or the lease waits in too many queues.
         """
+        return await self.guard(self.claims.await_fence(changesource_id))
 
-        async def ask() -> Fence | None:
-            asked = await ChangeSources(self.context).await_claim(self.lease.id, changesource_id)
-            return asked if isinstance(asked, Fence) else None
+    async def hold_claim(self, changesource_id: int) -> HeldClaim:
+        """As :meth:`await_claim`, but returns a handle that reports the loss of the claim.
 
-        async def grant_in(event: Event) -> Fence | None:
-            # The event names the master, which may have got it under an earlier lease.
-            if isinstance(event, ChangeSourceChanged) and event.master_id == self.lease.master_id:
-                return await ask()
-            return None
-
-        try:
-            return await wait_in_queue(self, ChangeSourceFilter(changesource_id), ask, grant_in)
-        except BaseException:
-            self.leave_queue(changesource_id)
-            raise
+        Raises:
+            LeaseLost: the lease is lost before or during the call.
+            NotFound: the change source does not exist.
+            LimitReached: the queue is full, or the lease waits in too many queues.
+        """
+        return await self.guard(self.claims.hold(changesource_id))
 
     def leave_queue(self, changesource_id: int) -> None:
-        """Leaves the queue in the background; releases the change source if it was granted."""
-        if self.is_live:
-            task.spawn(lambda: self._leave_queue(changesource_id))
+        """Gives up a place or a grant that no call has or awaits, in the background."""
+        loop.here().call_soon(lambda: self.claims.leave(changesource_id))
+
+    def forgo(self, granted: Fence | HeldClaim) -> None:
+        """Undoes a claim that did not reach its caller, in the background."""
+        task.spawn(lambda: self.claims.forgo(granted))
 
     async def release(self, fence: Fence) -> bool:
         """Releases a claim if it is still held under this token; returns whether it was.
 
+        This also ends the handles of the claim. Cancelling does not stop the release.
+
         Raises:
             LeaseLost: the lease is lost before or during the call.
+            NotApplied: it reached no node; repeat it.
+            OutcomeUnknown: no node answered; the release goes on until the lease ends.
         """
-        was_held = await self.guard(ChangeSources(self.context).release(fence))
-        if was_held:
-            self.released[fence.changesource_id] = fence
-        return was_held
+        return await self.guard(self.claims.release(fence))
 
     async def set_fenced(self, object_id: int, name: str, value: bytes, fence: Fence) -> Written:
         """Overwrites a value under a fence; see ``State.set``.
@@ -344,29 +311,6 @@ class LeaseHolder:
             OutcomeUnknown: no node answered; the lease then expires by itself.
         """
         return self.closing()()
-
-    def closing(self) -> task.Make[int]:
-        """Ends the lease at once. Returns an operation that waits like :meth:`close`."""
-        was_live = self.give_up()
-
-        async def closed() -> int:
-            if not was_live:
-                if self._is_ended_by_exit:
-                    return 0
-                raise self._lost(Applied.NO)
-            return await self.freed()
-
-        return closed
-
-    def give_up(self) -> bool:
-        """As :meth:`close`, in the background; returns whether the lease was still live."""
-        if not self.is_live:
-            return False
-        # Set this first: callbacks triggered by the end read it.
-        self.is_given_up = True
-        self.life.end(Loss.CLOSED)
-        self.is_given_up = self.life.loss() == Loss.CLOSED
-        return self.is_given_up
 
     async def freed(self) -> int:
         """Waits for the cluster to free a closed lease. Returns and raises as :meth:`close`."""
@@ -391,6 +335,8 @@ class LeaseHolder:
     def _start(self, began: float) -> None:
         self._began = began
         self.life.lost.waiter().add_done_callback(lambda told: self._note_end(told.result()))
+        if self.lease.master_id:
+            self.claims = Claims(self, self._context)
         _keeper.keep(self._look)
         self._look()
         if self.grace:
@@ -412,7 +358,7 @@ class LeaseHolder:
         if loss == Loss.CLOSED:
             self._start_freeing()
         else:
-            log.warning("%s", self._ending())
+            log.warning("%s", self.ending())
             self._forget()
 
     async def _end(self, is_exit: bool) -> None:
@@ -421,9 +367,7 @@ class LeaseHolder:
             daemons = set(threading.enumerate()) - {threading.main_thread()}
             if self.user is not None and self.user in (one.ident for one in daemons):
                 return  # A daemon thread runs until the process ends, so let the lease expire.
-            # Daemon threads that wait for a loss might change the exit code.
-            self.life.lost = task.Signal()
-            self._is_ended_by_exit = True
+            self._note_exit()
         self.life.end(Loss.CLOSED)
         if self.life.loss() == Loss.CLOSED:
             await task.first(self._start_freeing())
@@ -451,7 +395,7 @@ class LeaseHolder:
             self._forget()
         if closed.fence_released and not self.is_released_here:
             self.note_released()
-            log.warning("%s", self._ending())
+            log.warning("%s", self.ending())
             raise self._lost(Applied.NO)
         return closed.freed
 
@@ -477,11 +421,13 @@ class LeaseHolder:
             try:
                 ttl = renewing.result()
             except HoldfastError as error:
+                self.failure = error
                 log.warning("cannot renew lease %d; retrying: %s", self.lease.id, error)
                 pausing = boottime.now() - began + pause(self._lasts(span))
                 continue
             if ttl is None:
                 return
+            self.failure = None
             pausing = min(ttl / 3, self._period)
 
     def _begin_renewal(self) -> tuple[task.Signal[bool], Span]:
@@ -519,6 +465,9 @@ class LeaseHolder:
             within_grace=span == Span.GRACE,
             fence=self._wire_fence(),
         )
+        # A renewal waits for no other write, so an abandoned one for the grace may follow it.
+        may_be_undercut = self._may_shrink and not renewer.engine.runtime.sessions.is_in_order
+        self._may_shrink |= span == Span.GRACE
         try:
             kept = await renewer.write(calls.KEEP_ALIVE, request)
         except LeaseLost:
@@ -531,7 +480,8 @@ class LeaseHolder:
             raise
         if kept.fence_released:
             self.note_released()
-        ttl = min(kept.ttl_ms / 1000, lasts)
+        self._may_shrink = may_be_undercut
+        ttl = min(kept.ttl_ms / 1000, self.grace if may_be_undercut else lasts)
         if not self.life.extend(began + counted(ttl)):
             return None
         self.renewals.note(kept.renewal)
@@ -540,18 +490,6 @@ class LeaseHolder:
     def _lasts(self, span: Span) -> float:
         """How long the lease lasts after a renewal of this kind, in seconds."""
         return self.lease.ttl if span == Span.FULL else self.grace
-
-    async def _leave_queue(self, changesource_id: int) -> None:
-        sources = ChangeSources(self.context)
-        try:
-            if await sources.stop_awaiting(self.lease.id, changesource_id):
-                return
-            found = await sources.get(changesource_id)
-            claimant = None if found is None else found.claimant
-            if claimant is not None and claimant.lease_id == self.lease.id:
-                await sources.release(Fence(changesource_id, claimant.token))
-        except HoldfastError as error:
-            log.debug("still waiting in line for change source %d: %s", changesource_id, error)
 
     async def guard(self, call: Coroutine[Any, Any, T]) -> T:
         """Makes a call that is useful only while the lease is live."""
@@ -577,9 +515,9 @@ class LeaseHolder:
     def _lost(self, applied: Applied) -> LeaseLost:
         self.is_loss_seen = True
         fields = {"lease": str(self.lease.id)}
-        return LeaseLost("LEASE_LOST", self._ending(), fields, applied=applied)
+        return LeaseLost("LEASE_LOST", self.ending(), fields, applied=applied)
 
-    def _ending(self) -> str:
+    def ending(self) -> str:
         """A message that says how the lease ended."""
         loss = self.life.loss()
         if self._pid != os.getpid():

@@ -7,15 +7,27 @@ module installs no reactor. Cancelling a Deferred cancels its call.
 from __future__ import annotations
 
 from concurrent.futures import Future
+from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from holdfast import changesources, cluster, lease, locks, masters, removal, state, watch
+from holdfast import (
+    changesources,
+    cluster,
+    held_claim,
+    lease,
+    locks,
+    masters,
+    removal,
+    state,
+    watch,
+)
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Entering
 from holdfast._flavour import (
+    ClaimFacade,
     ClientFacade,
     Facade,
     LeaseFacade,
@@ -24,6 +36,7 @@ from holdfast._flavour import (
     WatchFacade,
     binding,
     documented,
+    forgo,
     give_up,
     wrapped,
     wrapping,
@@ -239,19 +252,50 @@ class LeaseHolder(LeaseFacade):
     The renewals do not run on the reactor's thread, so a blocked reactor does not lose the lease.
     """
 
-    claim = deferred(lease.LeaseHolder.claim)
     release = deferred(lease.LeaseHolder.release)
     set_fenced = deferred(lease.LeaseHolder.set_fenced)
     close = deferred(lease.LeaseHolder.close)
 
+    def claim(self, changesource_id: int) -> Deferred[Fence]:
+        """See ``holdfast.lease.LeaseHolder.claim``."""
+        claiming = self._core.claim(changesource_id)
+        return _or_undone(claiming, self._core.forgo)
+
     def await_claim(self, changesource_id: int) -> Deferred[Fence]:
         """See ``holdfast.lease.LeaseHolder.await_claim``."""
         claiming = self._core.await_claim(changesource_id)
-        return _or_undone(claiming, lambda _: self._core.leave_queue(changesource_id))
+        return _or_undone(claiming, self._core.forgo)
+
+    def hold_claim(self, changesource_id: int) -> _Opening[HeldClaim]:
+        """See ``holdfast.lease.LeaseHolder.hold_claim``."""
+        holding = wrapped(partial(self._core.hold_claim, changesource_id), HeldClaim)
+        return _Opening(_or_undone(holding, forgo))
 
     def lost(self) -> Deferred[Loss | None]:
         """Fires with the reason when the lease is lost."""
         return deferred_of(task.start(self._core.wait_lost()))
+
+
+class HeldClaim(ClaimFacade):
+    """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
+
+    Its ``async with`` block can be entered once, and frees the claim at its end. Leaving it raises
+    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
+    in flight.
+    """
+
+    release = deferred(held_claim.HeldClaim.release)
+
+    def lost(self) -> Deferred[Loss | None]:
+        """Fires with the reason when the claim is lost."""
+        return deferred_of(task.start(self._lease.wait_lost()))
+
+    async def __aenter__(self) -> HeldClaim:
+        self._blocks.enter()
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        await deferred_of(self._blocks.leave(is_failing=kind is not None))
 
 
 class HeldLock(LockFacade):

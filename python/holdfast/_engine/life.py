@@ -29,14 +29,14 @@ _MARGIN = 0.01
 
 
 class Loss(enum.Enum):
-    """How a lease ended."""
+    """How a lease, a lock or a claim ended."""
 
     EXPIRED = "expired"
     """It was not renewed in time, as far as its holder can tell."""
     ENDED = "ended"
     """The cluster said that it has ended: the master was made inactive, or its installation opened
     another lease. Or the cluster itself was replaced, or a program released the lock by its
-    fence."""
+    fence, or the change source was moved or released."""
     CLOSED = "closed"
     """Its holder closed it, or this is a forked child and the lease belongs to the parent."""
 

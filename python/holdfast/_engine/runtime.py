@@ -17,11 +17,13 @@ from holdfast._engine.pending import Pending
 from holdfast._engine.pool import Pool
 from holdfast._engine.session import Sessions
 from holdfast._engine.stream import Exchange, Stream
+from holdfast._wire import calls
 from holdfast.errors import (
     Attempt,
     OtherCluster,
     Refused,
     SessionExpired,
+    StaleFence,
     Unavailable,
     other_cluster,
 )
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 Encode = Callable[[bool], bytes]
 """Encodes an attempt, marked as resent or not."""
+_RENEWALS = frozenset({calls.KEEP_ALIVE.path, calls.KEEP_CREATING.path})
 
 
 class Runtime:
@@ -71,6 +74,8 @@ class Runtime:
         self.ends = Ends()
         self.removed_objects: set[int] = set()
         """The ids of the removed objects that reads have warned of."""
+        self.on_stale_fence: set[Callable[[int, int], None]] = set()
+        """Called with the change source and the token of a refused fence, before the writer is."""
         self._token_changes = self.pool.token_changes
 
     def is_astray(self, cluster: str | None) -> bool:
@@ -139,7 +144,8 @@ class Runtime:
             self.sessions.take()
         session = await self.sessions.current(deadline)
         self._check(cluster)
-        seq = await session.allot(deadline.at_most(session.call_seconds_max))
+        until = deadline.at_most(session.call_seconds_max)
+        seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
         return Pending(self, call, request, seq, deadline.remaining())
 
     async def write_attempts(
@@ -152,7 +158,13 @@ class Runtime:
             return request.SerializeToString()
 
         plan = self._plan(call, Kind.WRITE, encode, request.ByteSize(), seq.session.cluster)
-        return self.learn(await attempts.run(self.pool, plan, deadline, nth))
+        try:
+            return self.learn(await attempts.run(self.pool, plan, deadline, nth))
+        except StaleFence as error:
+            if source := error.fields.get("changesource_id"):
+                for tell in list(self.on_stale_fence):
+                    tell(int(source), int(error.fields["token"]))
+            raise
 
     async def stream(
         self,

@@ -9,6 +9,9 @@ Invariants:
   reports it to the cluster, delayed attempts with lower seqs are refused. Only a write that goes
   through the log reports it. So after a write that may have left attempts in flight, later writes
   are marked as resent until one of them is answered.
+- A write that begins after another was abandoned waits until ``first_incomplete`` has passed that
+  one, so the abandoned write cannot be applied after it. Renewals are exempt, because a delay could
+  cost a lease. Nothing orders the writes of different sessions.
 - At most 256 seqs lie between ``first_incomplete`` and the next seq.
 - A write begins only if its session will outlive the longest possible write. The session's age is
   measured on CLOCK_BOOTTIME, from just before the last open or keep-alive call was first sent.
@@ -26,7 +29,7 @@ import heapq
 import logging
 import weakref
 from collections import deque
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from holdfast._engine import arguments, boottime, task
@@ -103,6 +106,11 @@ class Sessions:
                 if is_mine or deadline.has_passed():
                     raise before_sending(error) from None
 
+    @property
+    def is_in_order(self) -> bool:
+        """See :attr:`Session.is_in_order`."""
+        return self._current is None or self._current.is_in_order
+
     def take(self) -> Session | None:
         """Removes and returns the current session, so that the caller can close it."""
         session, self._current = self._current, None
@@ -161,6 +169,8 @@ class Session:
         # Seqs below this may have attempts in flight that the cluster does not know are abandoned.
         self._strays_below = 0
         self._waiting: deque[Future[None]] = deque()
+        self._waiting_renewals: deque[Future[None]] = deque()
+        self._is_letting_in = False
         # Appended to by the garbage collector, which may run on any thread at any moment.
         self._forgotten: deque[_Owner] = deque()
         self._owners: dict[int, _Owner] = {}
@@ -169,6 +179,11 @@ class Session:
     def call_seconds_max(self) -> float:
         """Longest time that a write in this session may take: half of its idle time."""
         return self.idle / 2
+
+    @property
+    def is_in_order(self) -> bool:
+        """Whether a write that is sent now makes the cluster refuse all abandoned ones."""
+        return self._first_incomplete() >= self._strays_below
 
     def is_good_for_a_write(self) -> bool:
         """Whether the session will outlive a write that begins now.
@@ -208,26 +223,26 @@ class Session:
         """No further write begins in this session."""
         self._is_gone = True
 
-    async def allot(self, deadline: Deadline) -> Seq:
-        """Allocates the seq of a new write. Waits while too many writes are undecided.
+    async def allot(self, deadline: Deadline, *, is_renewal: bool = False) -> Seq:
+        """Allocates the seq of a new write.
+
+        Waits while too many writes are undecided and, except for a renewal, until the session
+        :attr:`is_in_order`.
 
         Raises:
-            NotApplied: too many were still undecided at the deadline.
+            NotApplied: it was still waiting at the deadline.
         """
-        while True:
-            if self._next - self._first_incomplete() < UNDECIDED_MAX:
-                return self._allot()
+        while not self._has_room(is_renewal=is_renewal):
             moved: Future[None] = Future()
-            self._waiting.append(moved)
+            (self._waiting_renewals if is_renewal else self._waiting).append(moved)
             try:
                 await task.within(deadline.remaining(), moved)
             except TimeoutError:
-                message = f"not sent: {UNDECIDED_MAX} earlier writes of this session are undecided"
-                raise NotApplied(message) from None
-            except CancelledError:
-                if not moved.cancelled():
-                    self._let_in(1)  # Pass the wake-up on to the next waiter.
-                raise
+                why = f"{UNDECIDED_MAX} earlier writes of this session are undecided"
+                if self._has_room(is_renewal=True):
+                    why = "an abandoned write could still follow it, as an older one is undecided"
+                raise NotApplied(f"not sent: {why}") from None
+        return self._allot()
 
     def context(self, seq: Seq, *, is_resent: bool) -> WriteContext:
         """The context for an attempt that is sent now."""
@@ -241,10 +256,8 @@ class Session:
 
     def finish(self, seq: Seq, *, is_decided: bool, was_carried_out: bool) -> None:
         """Finishes a write; see :class:`Seq`."""
-        before = self._first_incomplete()
         self._close(seq, is_decided=is_decided, was_carried_out=was_carried_out)
-        room = self._first_incomplete() - before
-        self._let_in(room)
+        self._let_in()
 
     def give_up_with(self, owner: object, seq: Seq) -> None:
         """Abandons the write when its owner is garbage-collected and so cannot resend it."""
@@ -252,15 +265,23 @@ class Session:
         self._owners[seq.number] = reference = _Owner(owner, self._forgotten.append)
         reference.seq = seq
 
-    def _let_in(self, room: int) -> None:
-        """Wakes up to ``room`` waiters."""
-        ready: list[Future[None]] = []
-        while self._waiting and len(ready) < room:
-            moved = self._waiting.popleft()
-            if not moved.done():  # else it has given up
-                ready.append(moved)
-        for moved in ready:
-            task.settle(moved, None)
+    def _has_room(self, *, is_renewal: bool) -> bool:
+        first = self._first_incomplete()
+        return self._next - first < UNDECIDED_MAX and (is_renewal or first >= self._strays_below)
+
+    def _let_in(self) -> None:
+        """Wakes the waiters that have room. Each takes its seq at once, unless it has given up."""
+        # A woken write may end at once, and must not wake the next one from deeper in the stack.
+        if self._is_letting_in:
+            return
+        self._is_letting_in = True
+        try:
+            while self._waiting_renewals and self._has_room(is_renewal=True):
+                task.settle(self._waiting_renewals.popleft(), None)
+            while self._waiting and self._has_room(is_renewal=False):
+                task.settle(self._waiting.popleft(), None)
+        finally:
+            self._is_letting_in = False
 
     def _close(self, seq: Seq, *, is_decided: bool, was_carried_out: bool) -> None:
         self._closed.add(seq.number)

@@ -216,6 +216,7 @@ def freeze(pid: int) -> None:
 def isolated(directory: Path, elections: Mapping[str, str]) -> dict[str, str]:
     """Returns an environment in which programs cannot reach the user's own cluster."""
     inherited = {name: value for name, value in os.environ.items() if name not in _ACCESS}
+    inherited.pop("HOLDFAST_SEED", None)  # A node would take the random seed for its `--seed`.
     return {
         **inherited,
         **elections,

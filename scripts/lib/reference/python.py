@@ -21,7 +21,8 @@ This is the API of the package `holdfast-cluster`.
 For examples, see the guides to [the client](../guides/python.md), [STM](../guides/stm.md), \
 [GC3Pie](../guides/gc3pie.md) and [Buildbot](../guides/buildbot.md)."""
 CLIENT = (
-    "Client State Locks NamedLock HeldLock LeaseHolder ChangeSources Masters Removal Watch Cluster"
+    "Client State Locks NamedLock HeldLock LeaseHolder HeldClaim ChangeSources Masters "
+    "Removal Watch Cluster"
 )
 MODULES = {
     "client": CLIENT,

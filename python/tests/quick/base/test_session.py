@@ -48,8 +48,10 @@ def test_writes_after_one_given_up_go_through_the_log(session):
     first, given_up = _allot(session), _allot(session)
     assert not _context(session, given_up).resent
     given_up.give_up()
-    # The first write is still open, so this one cannot tell the cluster about the second.
-    third = _allot(session)
+    # The first write is still open, so no write can tell the cluster about the second (G13).
+    with pytest.raises(NotApplied, match="abandoned write"):
+        _allot(session, 0.02)
+    third = task.start(session.allot(Deadline(HANG), is_renewal=True)).result()
     assert _context(session, third).resent
     third.decide(was_carried_out=True)
     first.decide(was_carried_out=True)
@@ -73,7 +75,7 @@ def test_write_257_waits_for_the_first_one(session):
     waiting = task.start(session.allot(Deadline(60.0)))
     task.start(task.sleep(0)).result(HANG)  # Coroutines start in order.
     assert not waiting.done()
-    first.decide(was_carried_out=True)
+    loop.here().call_soon(lambda: first.decide(was_carried_out=True))
     assert waiting.result(HANG).number == UNDECIDED_MAX + 1
 
 

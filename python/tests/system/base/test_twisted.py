@@ -17,6 +17,7 @@ from holdfast.lease import Loss
 from holdfast.transfer import ObjectRow
 from holdfast.twisted import Client
 from holdfast.watch import StateFilter
+from tests.support.claims import wait_until_tidy
 from tests.support.cluster import wait_until
 from tests.support.plain import check_plain
 from tests.support.scale import HANG, NEVER, lasting
@@ -204,3 +205,35 @@ async def test_block_needs_no_await(client):
     async with client.locks.hold("job") as lock:
         assert lock.is_live
     assert await client.locks.get("job") is None
+
+
+# C8: the grant of a cancelled call waits for the reactor, while the next call gets the same one.
+@with_client
+async def test_grant_that_waits_for_the_reactor_is_undone_alone(client):
+    lease = await client.hold_lease("m", Instance.random(), NEVER)
+    for call in ("await_claim", "claim", "hold_claim"):
+        for asks_again in (True, False):
+            source = await client.changesources.find_id(f"{call} {asks_again}")
+            queued = len(reactor.threadCallQueue)
+            first = getattr(lease, call)(source)
+            wait_until(lambda: len(reactor.threadCallQueue) > queued, "it is granted")  # noqa: B023
+            first.addErrback(lambda failure: failure.trap(defer.CancelledError)).cancel()
+            token = (await lease.await_claim(source)).token if asks_again else None
+            await client.changesources.get(source)  # The reactor has now seen the grant.
+            wait_until_tidy(lease)
+            owner = (await client.changesources.get(source)).claimant
+            assert (owner and owner.token) == token
+
+
+# C9
+@with_client
+async def test_held_claim(client):
+    source = await client.changesources.find_id("repo")
+    lease = await client.hold_lease("m", Instance.random(), NEVER)
+    async with lease.hold_claim(source) as moved:
+        await client.changesources.set_master(source, None)
+        assert await moved.lost() is Loss.ENDED
+    async with lease.hold_claim(source) as held:
+        assert held.fence.token > moved.fence.token
+    await (await lease.hold_claim(source)).release()
+    assert (await client.changesources.get(source)).claimant is None
