@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-from . import host, installation, master, programs, services
+from . import fallback, host, installation, master, programs, services
 from .directory import Site
 
 PENDING = host.STATE / "deploy.pending"
@@ -44,6 +44,10 @@ class Deploy:
     """Only the next ``up`` goes on then."""
     variables: dict[str, str] = field(default_factory=dict)
     """How pip has reached its index in ``up``."""
+    new_runs: list[str] = field(default_factory=list)
+    """The last runs that were not ready, although the database and the cluster answered."""
+    undone_for: str = ""
+    """The log of a master that could not start. The deploy now installs the last files that ran."""
 
     @property
     def is_pending(self) -> bool:
@@ -58,6 +62,10 @@ class Deploy:
     def is_newer_than(self, run: str) -> bool:
         """Whether a running master lacks this deploy."""
         return bool(run and self.whole) and (not self.is_installed or run == self.old_run)
+
+    def undone(self, log: str) -> Deploy:
+        """The same deploy, turned back. Other machines no longer take it for theirs."""
+        return replace(self, whole="", is_installed=False, new_runs=[], undone_for=log)
 
     def failed(self, why: str) -> Deploy:
         """The same deploy, given up."""
@@ -118,6 +126,11 @@ def request(site: Site) -> None:
 
 def install(site: Site, deploy: Deploy) -> Deploy:
     """Installs what has waited for the master's stop."""
+    if deploy.undone_for:
+        host.say(f"Put the last files that ran back into {master.DIRECTORY}")
+        with fallback.unpacked(site) as previous:
+            installation.install(previous, partial(master.check, site))
+        return _conclude(site, deploy)
     environment = programs.buildbot(site)
     if not environment.is_current:
         host.say(f"Install /opt/{environment.name}")
@@ -145,6 +158,8 @@ def digest(site: Site) -> str:
 
 
 def _conclude(site: Site, deploy: Deploy) -> Deploy:
+    if not deploy.undone_for:
+        fallback.remember(site)
     services.buildbot(site).install()
     proxy = services.haproxy(site)
     if not proxy.is_written:

@@ -100,6 +100,18 @@ def contents(directory: Path) -> dict[str, str]:
     return found
 
 
+def digest() -> str:
+    """Identifies the source of the last installation."""
+    return host.digest_of(json.dumps(json.loads(host.read(_RECORD) or "{}"), sort_keys=True))
+
+
+def pack(directory: Path, paths: list[str], archive: Path, *as_user: str) -> None:
+    """Writes some paths of a directory to a tar file."""
+    names = "".join(f"./{path}\0" for path in paths)
+    options = ("--no-recursion", "--null", "--files-from=-")
+    host.run(*as_user, "tar", "-cf", archive, *options, given=names, cwd=directory)
+
+
 def listed(paths: list[str]) -> str:
     """Names the first few."""
     return ", ".join(paths[:3]) + (f" and {len(paths) - 3:,} more" if len(paths) > 3 else "")
@@ -164,10 +176,8 @@ def _installed(wanted: dict[str, str]) -> dict[str, str]:
 def _packed(directory: Path, paths: list[str], *as_user: str) -> Iterator[str]:
     """A temporary archive of some paths, which the user ``buildbot`` can read."""
     with tempfile.NamedTemporaryFile(dir=master.HOME.parent) as archive:
-        names = "".join(f"./{path}\0" for path in paths)
-        options = ("--no-recursion", "--null", "--files-from=-")
         host.run("chown", "buildbot", archive.name)
-        host.run(*as_user, "tar", "-cf", archive.name, *options, given=names, cwd=directory)
+        pack(directory, paths, Path(archive.name), *as_user)
         yield archive.name
 
 

@@ -66,17 +66,17 @@ def check(site: Site) -> None:
     # Holdfast's lines print these.
     for warning in re.findall(r"Holdfast: warning: (.*)", done.stdout):
         host.warn(warning)
-    read = re.search(r"Holdfast: holdfast\.cfg is read; watchdog is (\S+) s", done.stdout)
-    if read:
+    read = re.search(r"Holdfast: holdfast\.cfg is read(?:; watchdog is (\S+) s)?", done.stdout)
+    if read and read[1]:
         host.write(_WATCHDOG, read[1])
         return
     _WATCHDOG.unlink(missing_ok=True)
-    if (DIRECTORY / "holdfast.cfg").exists():
+    if not read and (DIRECTORY / "holdfast.cfg").exists():
         host.warn(f"holdfast.cfg has no effect. Replace Holdfast's lines in master.cfg:{_ENDING}")
 
 
 def watchdog_s() -> float | None:
-    """The watchdog of the installed ``holdfast.cfg``, if there is one."""
+    """The watchdog that the installed ``holdfast.cfg`` sets, if it does."""
     text = host.read(_WATCHDOG)
     return float(text) if text else None
 

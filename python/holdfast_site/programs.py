@@ -15,6 +15,7 @@ from .errors import Mistake
 
 _PYTHON = "python{}.{}".format(*sys.version_info)
 _OPT = Path("/opt")
+_STAMP = "holdfast-site.installed"
 _POSTGRESQL = Path("/usr/lib/postgresql")
 
 
@@ -69,7 +70,7 @@ class Environment:
 
     @property
     def _stamp(self) -> Path:
-        return _OPT / self.name / "holdfast-site.installed"
+        return _OPT / self.name / _STAMP
 
     @property
     def _digest(self) -> str:
@@ -91,6 +92,12 @@ def buildbot(site: Site) -> Environment:
     """The master's environment."""
     own = host.read(site.path / "requirements.txt") or ""
     return Environment("buildbot", _wheel(site), f"buildbot[bundle]==4.3.*\npsycopg2-binary\n{own}")
+
+
+def installed(name: str) -> list[str]:
+    """Identifies the packages that an environment has, also those installed by hand."""
+    packages = (_OPT / name).glob("lib/*/site-packages/*.dist-info")
+    return [host.read(_OPT / name / _STAMP) or "", *sorted(one.name for one in packages)]
 
 
 def require_packages(site: Site) -> None:

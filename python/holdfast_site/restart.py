@@ -1,7 +1,8 @@
 """Replaces this machine's master with a process that has the last deploy, and looks at the result.
 
 A standby restarts at once. The active master drains only when no standby with other files could
-follow it, one with its own files is ready, and no other master drains.
+follow it, one with its own files is ready, and no other master drains. If the new process keeps
+exiting, the last files that ran come back (:mod:`.fallback`), and the deploy has failed.
 
 Each round reads the record and the machine anew. So ``up`` can leave the rest to ``finish``, which
 systemd runs, also after an interruption or a reboot.
@@ -18,7 +19,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from . import database, deploy, directory, host, master, node, reports
+from . import database, deploy, directory, fallback, host, master, node, reports
 from .deploy import Deploy
 from .directory import Site
 from .errors import Failure
@@ -30,6 +31,7 @@ EXITS_MAX = 1
 _PAUSE_S = 5
 _NOW = f"not to wait, run systemctl stop {master.UNIT}, and then holdfast-site up"
 _CUT = f"not to wait, run systemctl kill --kill-whom=main {master.UNIT}; its builds then run again"
+_KEEP = "leave this master running, because no other is known to be ready; see holdfast-site check"
 
 
 class For(enum.Enum):
@@ -52,7 +54,9 @@ class Wait:
 
 def follow(site: Site, *, waits_for_builds: bool) -> Wait | None:
     """Takes the deploy as far as this machine can by itself. Returns what is left."""
-    said, deadline, runs = "", 0.0, set()
+    said, deadline = "", 0.0
+    # The cause of earlier exits may be gone.
+    deploy.save(replace(deploy.load(), new_runs=[]))
     while wait := advance(site):
         if wait.kind is For.OTHERS or (wait.kind is For.BUILDS and not waits_for_builds):
             break
@@ -64,14 +68,10 @@ def follow(site: Site, *, waits_for_builds: bool) -> Wait | None:
         is_late = time.monotonic() > deadline
         if wait.kind is For.EXIT and is_late:
             break
-        if wait.kind is For.START:
-            run = host.run_of(master.UNIT)
-            runs.add(run)
-            if is_late or len(runs - {run, ""}) > EXITS_MAX:
-                how = f"is not ready after {START_S} s" if is_late else "exits while it starts"
-                advice = f"correct {site.path}, and run holdfast-site up again on each machine"
-                log = master.end_of_log(has_exited=not is_late)
-                raise Failure(f"the new master {how}:\n{log}", advice)
+        if wait.kind is For.START and (is_late or _keeps_exiting(deploy.load())):
+            how = f"is not ready after {START_S} s" if is_late else "exits while it starts"
+            log = master.end_of_log(has_exited=not is_late)
+            raise Failure(f"the new master {how}:\n{log}", _correct(site))
         time.sleep(_PAUSE_S if wait.kind is For.BUILDS else 1)
     return wait
 
@@ -96,9 +96,39 @@ def advance(site: Site) -> Wait | None:
     if not last.is_pending:
         return None
     wait = _round(site, last)
-    what, advice = (wait.what, wait.help) if wait else ("", "")
-    deploy.save(replace(deploy.load(), waits=what, help=advice))
+    last = deploy.load()
+    if wait:
+        deploy.save(_count_runs(site, replace(last, waits=wait.what, help=wait.help), wait))
+    elif last.undone_for:
+        what = "the new master exits while it starts, so the last files that ran are back"
+        deploy.save(replace(last.failed(what), help=_correct(site)))
+        raise Failure(f"{what}:\n{last.undone_for}", _correct(site))
+    else:
+        if not host.is_off(master.UNIT):
+            fallback.confirm(site)
+        deploy.save(replace(last, waits="", help="", new_runs=[]))
     return wait
+
+
+def _count_runs(site: Site, last: Deploy, wait: Wait) -> Deploy:
+    """Turns a deploy back if its master keeps exiting. Exits during an outage do not count."""
+    if wait.kind is not For.START:
+        return replace(last, new_runs=[])
+    run = host.run_of(master.UNIT)
+    if not run or run in last.new_runs:
+        return last
+    last = replace(last, new_runs=[*last.new_runs[-EXITS_MAX - 1 :], run])
+    if _keeps_exiting(last) and fallback.is_usable(site):
+        return last.undone(master.end_of_log(has_exited=True))
+    return last
+
+
+def _keeps_exiting(last: Deploy) -> bool:
+    return len(last.new_runs[:-1]) > EXITS_MAX
+
+
+def _correct(site: Site) -> str:
+    return f"correct {site.path}, and run holdfast-site up again on each machine"
 
 
 def _round(site: Site, last: Deploy) -> Wait | None:
@@ -110,7 +140,7 @@ def _round(site: Site, last: Deploy) -> Wait | None:
         if run == last.drained_run or is_stopping or own.get("role") == "draining":
             return _draining(own, masters or {})
         if site.settings.inner_ports["pb"] in host.listening():
-            return _obstacle(site, last, masters) or _drain(site, last, run)
+            return _obstacle(site, last, masters) or _drain(site, last, run, masters or {})
     if is_old or not last.is_installed:
         with _giving_up():
             _replace(site, last)
@@ -123,25 +153,26 @@ def _round(site: Site, last: Deploy) -> Wait | None:
 def _obstacle(site: Site, last: Deploy, masters: dict[str, Any] | None) -> Wait | None:
     """Why the active master must go on serving."""
     if masters is None:
-        return Wait(For.OTHERS, "it waits for Holdfast, which does not answer", _NOW)
+        return Wait(For.OTHERS, "it waits for Holdfast, which does not answer", _KEEP)
+    now = _NOW if any(one["role"] == "standby" for one in masters.values()) else _KEEP
     if draining := [name for name, one in masters.items() if one["role"] == "draining"]:
-        return Wait(For.OTHERS, f"it waits until {draining[0]} has finished its builds", _NOW)
+        return Wait(For.OTHERS, f"it waits until {draining[0]} has finished its builds", now)
     names = [name for name in site.settings.masters if name != site.name]
     with ThreadPoolExecutor(len(names)) as pool:
         answers = zip(names, pool.map(reports.of, (site.settings.machines[one] for one in names)))
     running = {name: one for name, one in answers if one and master.UNIT not in one.units_down}
     if lacking := [name for name, one in running.items() if not {*one.deployed} & {*last.marks}]:
         what = f"it waits for the same files on {' and '.join(lacking)}"
-        return Wait(For.OTHERS, what, f"copy {site.path} and run holdfast-site up there; {_NOW}")
+        return Wait(For.OTHERS, what, f"copy {site.path} and run holdfast-site up there; {now}")
     if old := [name for name, one in running.items() if one.runs_old_files]:
-        return Wait(For.OTHERS, f"it waits for the restart on {' and '.join(old)}", _NOW)
+        return Wait(For.OTHERS, f"it waits for the restart on {' and '.join(old)}", now)
     ready = [one.master_name for one in running.values() if not one.deploy_waits]
     if not any("standby" in _roles(name, masters) for name in ready):
-        return Wait(For.OTHERS, "it waits until a standby with the new files is ready", _NOW)
+        return Wait(For.OTHERS, "it waits until a standby with the new files is ready", now)
     return None
 
 
-def _drain(site: Site, last: Deploy, run: str) -> Wait:
+def _drain(site: Site, last: Deploy, run: str, masters: dict[str, Any]) -> Wait:
     with _giving_up():
         _require_source(site, last)
     host.say(f"Drain {master.UNIT}")
@@ -149,13 +180,15 @@ def _drain(site: Site, last: Deploy, run: str) -> Wait:
     # Patroni, the node and the proxy until the last build has ended.
     host.run("systemctl", "kill", "--kill-whom=main", "--signal=USR1", master.UNIT)
     deploy.save(replace(last, drained_run=run))
-    return _draining({}, {})
+    return _draining({}, masters)
 
 
 def _draining(own: dict[str, Any], masters: dict[str, Any]) -> Wait:
     drain = own.get("drain")
     if not (drain and drain["count"] and any(one["role"] == "active" for one in masters.values())):
-        return Wait(For.EXIT, "it hands over to a standby, and stops", _CUT)
+        others = {one["role"] for name, one in masters.items() if name != master.name()}
+        advice = _CUT if others & {"active", "standby"} else _KEEP
+        return Wait(For.EXIT, "it hands over to a standby, and stops", advice)
     more = f" and {drain['count'] - 1:,} more" if drain["count"] > 1 else ""
     what = f"another master is active, and it finishes {''.join(drain['builds'][:1])}{more}"
     return Wait(For.BUILDS, what, _CUT)
@@ -173,7 +206,7 @@ def _replace(site: Site, last: Deploy) -> None:
 
 def _require_source(site: Site, last: Deploy) -> None:
     """Nobody has asked for an edit that was made after ``up``, and it may be half done."""
-    if not last.is_installed and deploy.digest(site) != last.whole:
+    if not (last.is_installed or last.undone_for) and deploy.digest(site) != last.whole:
         raise Failure(f"{site.path} has changed since the last up", "run holdfast-site up")
 
 

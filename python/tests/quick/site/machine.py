@@ -85,6 +85,7 @@ class Machine:
         self.has_cluster = self.has_primary = self.has_replica = True
         self.stored = {"synchronous_mode": True, "synchronous_mode_strict": True}
         """Patroni's settings in the cluster."""
+        self.schema = "t"
         self.failing = lambda _command: False
         self.checkconfig = lambda: ""
         self.acts, self.acts_max = [], None
@@ -296,8 +297,8 @@ class Machine:
         Path(arguments[-1]).mkdir(parents=True)
 
     def _psql(self, *_):
-        """Only a database of the site's own is asked anything: it has Buildbot's tables."""
-        return "t"
+        """Also says that a database of the site's own has Buildbot's tables."""
+        return self.schema
 
     def _pg_dump(self, *arguments):
         Path(arguments[2]).write_text("PGDMP")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import re
@@ -11,7 +12,7 @@ import pytest
 from holdfast_site import deploy, host, master, programs, proxy, restart, services
 from holdfast_site.errors import Failure
 
-from .machine import OTHERS, WHEEL
+from .machine import OTHERS, WHEEL, Master
 
 
 @pytest.fixture
@@ -148,7 +149,8 @@ def test_upgrade_waits_for_the_builds_if_the_drain_can_begin(active, capsys):
     ("code", "said"), [("exits", "OSError: why"), ("hangs", "not ready after")]
 )
 def test_up_fails_while_the_new_master_does_not_start(machine, code, said):
-    change(machine, code)
+    """With new packages, the old files do not come back."""
+    change(machine, code, with_packages=True)
     for _ in range(2):
         with pytest.raises(Failure, match=said):
             machine.up()
@@ -156,6 +158,97 @@ def test_up_fails_while_the_new_master_does_not_start(machine, code, said):
     change(machine)
     machine.up()
     assert (machine.master.code, machine.master.role) == ("new", "standby")
+
+
+def test_last_files_that_ran_come_back_and_the_deploy_stays_failed(machine):
+    change(machine, "good")
+    machine.up()
+    machine.edit({"own.py": "exits", "added.py": ""})
+    for _ in range(2):
+        with pytest.raises(Failure, match=r"(?s)files that ran are back.*OSError: why"):
+            machine.up()
+        assert (machine.master.code, machine.master.role) == ("good", "standby")
+        assert not (machine.live / "added.py").exists()
+        assert (rounds(machine), machine.report().deployed) == (None, [])
+        assert "are back" in machine.report().deploy_waits
+    change(machine)
+    machine.up()
+    assert (machine.master.code, machine.report().deploy_waits) == ("new", "")
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [
+        {"has_cluster": False},
+        {"has_primary": False},
+        {"schema": "newer"},
+        {"failing": lambda line: line.startswith("psql")},
+    ],
+    ids=", ".join,
+)
+def test_files_come_back_after_a_crash_only_if_nothing_else_may_be_the_cause(active, obstacle):
+    change(active, "exits")
+    active.up()
+    usual = {name: getattr(active, name) for name in obstacle}
+    vars(active).update(obstacle, master=Master())
+    assert rounds(active)
+    assert active.master.code == "exits"
+    vars(active).update(usual)
+    with pytest.raises(Failure, match="are back"):
+        restart.finish(active.path)
+    assert (active.master.code, active.master.role) == ("old", "standby")
+
+
+@pytest.mark.parametrize(("exits", "code"), [(1, "new"), (2, "old")])
+def test_new_master_may_exit_once(active, exits, code):
+    change(active)
+    active.up()
+    for _ in range(exits + 1):
+        active.master = Master()
+        restart.advance(active.site)
+    with contextlib.suppress(Failure):
+        restart.finish(active.path)
+    assert (active.master.code, active.master.role) == (code, "standby")
+
+
+def test_killed_way_back_is_finished(active):
+    change(active, "exits")
+    for acts in itertools.count(3):
+        active.master.role = "active"
+        active.up()
+        active.master = Master()
+        is_killed = False
+        with contextlib.suppress(Failure):
+            is_killed = active.is_killed(lambda: restart.finish(active.path), after=acts)
+            restart.finish(active.path)
+        assert (active.master.code, active.master.role) == ("old", "standby")
+        assert "are back" in active.report().deploy_waits
+        if not is_killed:
+            break
+    assert acts > 15
+
+
+def test_deploy_goes_on_without_space_for_its_copy_and_no_older_files_come_back(machine, capsys):
+    machine.failing = lambda line: "installed.tar" in line
+    change(machine)
+    machine.up()
+    assert "cannot go back to these files" in capsys.readouterr().err
+    change(machine, "exits")
+    with pytest.raises(Failure, match="exits while it starts:"):
+        machine.up()
+
+
+@pytest.mark.parametrize("has_begun_to_drain", [False, True])
+def test_nobody_is_advised_to_stop_the_last_master(active, has_begun_to_drain):
+    change(active)
+    active.up()
+    if has_begun_to_drain:
+        deploy_on_the_others(active)
+    assert "systemctl" in restart.advance(active.site).help
+    active.roles = dict.fromkeys(OTHERS)
+    for active.has_cluster in (True, False):
+        assert restart.advance(active.site).help == active.report().deploy_help
+        assert "systemctl" not in active.report().deploy_help
 
 
 def test_standby_returns_with_its_old_files_if_they_fail_with_new_packages(machine):

@@ -108,7 +108,12 @@ def test_settings_of_one_machine_count_except_those_of_its_cluster(tmp_path, mon
     machine.checkconfig = checkconfig
     machine.found()
     usual = plugins[-1].settings()
-    assert (usual.watchdog, usual.lease) == (60, 5)
+    assert (usual.watchdog, usual.lease) == (1800, 5)
+    machine.acts.clear()
+    machine.edit({"holdfast.cfg": "lease = 5"})
+    machine.up()
+    assert "systemctl reload haproxy" not in machine.acts
+    assert "no effect" not in capsys.readouterr().err
     ignored = ["endpoints", "credential", "namespace", "master_name"]
     lines = ["resume = ['nightly']", "everywhere = ['own']", "watchdog = 300", "standby = True"]
     machine.edit({"holdfast.cfg": "\n".join(lines + [f"{name} = 'x:1'" for name in ignored])})
