@@ -7,16 +7,20 @@ thread raises a counter regularly, and asks the reactor to reset it.
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
+import traceback
 from typing import Any, Callable
+
+from holdfast.buildbot.core.notes import note
 
 LOOKS = 10
 """The reactor counts as dead after this many checks without a response."""
 
 
 class Watchdog:
-    """Watches one reactor.
+    """Watches one reactor. It is made on the reactor's thread.
 
     Args:
         reactor: the reactor.
@@ -31,6 +35,7 @@ class Watchdog:
         self._looks = 0
         self._is_over = False
         self._reactor = reactor
+        self._thread = threading.get_ident()
 
     @property
     def is_biting(self) -> bool:
@@ -55,5 +60,16 @@ class Watchdog:
             self._looks += 1
             if self.is_biting:
                 self._bite()
+            if self._looks == LOOKS + 1:
+                self._explain()
             self._reactor.callFromThread(self._show)
             time.sleep(self._period)
+
+    def _explain(self) -> None:
+        frame = sys._current_frames().get(self._thread)
+        stack = "".join(traceback.format_stack(frame)) if frame else "its thread has ended"
+        note(
+            f"the watchdog gives this master up: its reactor has been blocked for "
+            f"{self._period * LOOKS:g} s. If it only needs longer, raise the setting watchdog. "
+            f"It is here:\n{stack.rstrip()}"
+        )

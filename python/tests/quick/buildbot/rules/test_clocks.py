@@ -33,21 +33,23 @@ def test_timer_keeps_its_time_when_the_clock_is_set(monkeypatch, step_s):
 
 @pytest.mark.parametrize("is_blocked", [False, True])
 def test_watchdog_judges_only_the_reactor_while_the_clock_goes_back(monkeypatch, is_blocked):
-    reactor, slept, bites = Reactor(), [], []
+    reactor, slept, bites, notes = Reactor(), [], [], []
+    monkeypatch.setattr(watchdog, "note", notes.append)
     dog = watchdog.Watchdog(reactor, 60, lambda: bites.append(sum(slept)))
 
     def sleep(seconds):
         slept.append(seconds)
         if not is_blocked:
             reactor.advance(0), reactor.advance(-300)
-        if sum(slept) > 60:
+        if sum(slept) > 66:
             dog.stop()
 
     monkeypatch.setattr(watchdog, "time", SimpleNamespace(sleep=sleep))
     in_place = SimpleNamespace(Thread=lambda target, **_: SimpleNamespace(start=target))
     monkeypatch.setattr(watchdog, "threading", in_place)
     dog.start()
-    assert bites == [60] * is_blocked
+    assert bites == [60, 66] * is_blocked
+    assert ["setting watchdog" in x and "dog.start()" in x for x in notes] == [True] * is_blocked
 
 
 def test_reader_rests_only_after_a_late_read_and_never_beside_a_log(tmp_path, monkeypatch):
