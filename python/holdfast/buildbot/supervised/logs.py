@@ -47,7 +47,7 @@ def route(
         legacy.ILogObserver
     )
     if own is None:
-        file = _observer_of(str(directory.LOG), **(BOUNDS if is_foreground else {}))
+        file = _observer_of(str(directory.log()), **(BOUNDS if is_foreground else {}))
         own = functools.partial(_print_and_pass, file)
     elif not logger.ILogObserver.providedBy(own):
         own = logger.LegacyLogObserverWrapper(own)

@@ -84,9 +84,18 @@ def _restart(site: Site, request: dict[str, Any], patience_s: float) -> Answer:
     is_urgent = bool(request.get("is_urgent"))
     waits = is_urgent or bool(request.get("waits"))
     generation = site.restart(environment, is_urgent=is_urgent)
-    yield from _accepted(site, generation, patience_s)
-    if site.environment != environment:
-        raise Failure("replaced", "a later restart with another environment has replaced this one")
+    with site.awaiting(generation):
+        yield from _accepted(site, generation, patience_s)
+        if site.environment != environment:
+            what = "a later restart with another environment has replaced this one"
+            raise Failure("replaced", what)
+        warnings += site.memory_warnings
+        return (yield from _handed_over(site, generation, patience_s, warnings, waits=waits))
+
+
+def _handed_over(
+    site: Site, generation: int, patience_s: float, warnings: list[str], *, waits: bool
+) -> Answer:
     while not _is_led_by(site, generation):
         _refuse_if_failed(site, generation)
         _refuse_if_stalled(site, patience_s)
@@ -118,9 +127,10 @@ def _accepted(site: Site, generation: int, patience_s: float) -> Waiting:
         if not site.is_trying and site.refused is not None:
             failure = site.refused[1]
             what = "the new master does not start; the old ones go on"
-            raise Failure(failure.code, what, failure.cause, failure.advice)
+            cause = "\n".join([failure.cause, *site.memory_warnings])
+            raise Failure(failure.code, what, cause, failure.advice)
         _refuse_if_stalled(site, patience_s)
-        yield _starting(site)
+        yield _starting(site) or next(iter(site.memory_warnings), None)
 
 
 def _services_started(site: Site) -> Waiting:
@@ -140,8 +150,8 @@ def _services_started(site: Site) -> Waiting:
 
 
 def _reconfigure(site: Site, patience_s: float) -> Answer:
-    number = site.reconfigure()
-    while site.reconfigs_done < number:
+    number = site.reconfigs.ask()
+    while site.reconfigs.done < number:
         if site.stop_signal is not None and site.active is None:
             _refuse_if_stopping(site)
         if (active := site.active) is None:
@@ -150,8 +160,8 @@ def _reconfigure(site: Site, patience_s: float) -> Answer:
             raise _no_progress(active, patience_s)
         else:
             yield "the active master reconfigures. If that hangs, holdfast-buildbot restart ends it"
-    if site.reconfig_failure is not None:
-        raise site.reconfig_failure
+    if site.reconfigs.failure is not None:
+        raise site.reconfigs.failure
     while (late := list(filter(_is_following, site.twins))) and site.active:
         yield f"{late[0]} follows"
     return _said("Reconfigured.", warnings=status.of(site)["warnings"])

@@ -28,10 +28,12 @@ _FLAGS = [
     ("restart", "--wait", "return only when the old master has finished its builds"),
     ("restart", "--now", "if the new master starts, end the old ones, and retry their builds"),
     ("restart", "--replace-env", "give the masters this command's variables in place of theirs"),
+    ("restart", "--no-start", "if the site is not running, wait for it instead of starting it"),
     ("restart", "-c --clean", "accepted as in buildbot restart; a restart is clean anyway"),
     ("restart", "--nodaemon", "the same as start --nodaemon"),
     ("stop", "-c --clean", "let the running builds finish first"),
     ("stop", "--no-wait", "return at once"),
+    ("status", "--strict", "exit with 1 for an unfinished or failed deploy, or a failed service"),
 ]
 _TIME_OUTS = {
     "start": "--start_timeout",

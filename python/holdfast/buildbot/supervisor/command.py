@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import errno
 import json
+import math
 import os
 import signal
 import socket
@@ -11,10 +13,11 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, TextIO
 
-from holdfast.buildbot.supervisor import directory, legacy, neighbours, status
+from holdfast.buildbot.supervisor import directory, legacy, neighbours, processes, sockets, status
 from holdfast.buildbot.supervisor.arguments import has_buildbot, parser, pass_on
+from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.occupancy import Occupancy
-from holdfast.buildbot.supervisor.server import Server
+from holdfast.buildbot.supervisor.server import PROGRESS_S, Server
 from holdfast.buildbot.supervisor.wire import Channel, Failure
 
 if TYPE_CHECKING:
@@ -24,6 +27,8 @@ STATUS_S = 10.0
 """How long ``status`` waits for the supervisor, in seconds."""
 REPAIR_S = 5.0
 """How long a command waits for a supervisor to make its deleted socket again, in seconds."""
+GAP_S = 2.0
+"""How long a script may take from ``upgrade-master`` to its start, in seconds."""
 EXIT_CODES = {
     "usage": 2,
     "not-running": 3,
@@ -83,8 +88,10 @@ def _start(arguments: argparse.Namespace) -> int:
     assert end is not None, "this process listens"
     with directory.ERROR_LOG.open("ab") as errors:
         errors.truncate(0)
+        activated = sockets.inherited()
         if (child := os.fork()) == 0:
             end.close()
+            processes.close_inherited(activated)
             _be_daemon(occupancy, arguments.path, errors.fileno())
     os.waitpid(child, 0)
     occupancy.let_go()
@@ -117,7 +124,9 @@ def _be_daemon(occupancy: Occupancy, path: str, errors: int) -> None:
 
 
 def _restart(arguments: argparse.Namespace) -> int:
-    end = None if arguments.nodaemon else _connect(arguments)
+    if arguments.nodaemon and arguments.no_start:
+        raise Failure("usage", "--nodaemon starts the site", advice="leave it or --no-start out")
+    end = None if arguments.nodaemon else _await_start(arguments)
     if end is None:
         return _start(arguments)
     supervisor = _ask(end, arguments, command="status")["supervisor"]
@@ -133,7 +142,12 @@ def _restart(arguments: argparse.Namespace) -> int:
         "replaces_variables": arguments.replace_env,
     }
     if "python" in supervisor:
-        return _say(_ask(_running(arguments), arguments, **request), arguments)
+        before = Environment(supervisor["python"], {})
+        lines = _ask(_running(arguments), arguments, **request)["lines"]
+        if has_buildbot() and not before.has_python(sys.executable):
+            lines.append(f"The masters' Python changes from {before.python} to {sys.executable}.")
+            lines.append("A unit or script that starts the site must lead to the new one too.")
+        return _say({"lines": lines}, arguments)
     found = neighbours.supervisor(arguments.path)
     running = None if found is None else legacy.environment_of(found)
     warnings = legacy.check(request, running, supervisor["pid"])
@@ -142,6 +156,31 @@ def _restart(arguments: argparse.Namespace) -> int:
     if after["restart"] is None:
         status.refuse_failed_services(after["warnings"])
     return _say({"lines": [*lines, *(f"warning: {one}" for one in warnings)]}, arguments)
+
+
+def _await_start(arguments: argparse.Namespace) -> socket.socket | None:
+    """Connects to the supervisor, also to a coming one. None if this command must start the site.
+
+    Beside a daemon, a container's own start would fail, and end the container with the daemon.
+    """
+    began = time.monotonic()
+    seen_at = told_at = -math.inf
+    what, advice = "the site is not running", "holdfast-buildbot start starts it"
+    while (end := _connect(arguments)) is None:
+        now, pid = time.monotonic(), neighbours.coming_start()
+        if pid or arguments.no_start:
+            seen_at = now
+        elif now > seen_at + GAP_S:
+            break
+        neighbours.refuse_stock_master()
+        cause = f"process {pid} prepares its start" if pid else "no start is in sight"
+        if now > began + (arguments.patience_s or math.inf):
+            raise Failure("not-running", what, cause, advice)
+        if now > told_at + PROGRESS_S and not arguments.quiet:
+            told_at = now
+            _print([f"waiting: {what}, and {cause}. {advice}"], sys.stderr)
+        time.sleep(0.25)
+    return end
 
 
 def _reconfigure(arguments: argparse.Namespace) -> int:
@@ -181,7 +220,7 @@ def _status(arguments: argparse.Namespace) -> int:
         print(json.dumps(found, indent=2 if arguments.output == "json" else None))
     elif not arguments.quiet:
         _print(status.text(found), sys.stdout)
-    return status.VERDICTS[found["verdict"]][0]
+    return status.exit_code(found, is_strict=arguments.strict)
 
 
 class _OutOfReach(Failure):
@@ -237,7 +276,7 @@ def _ask(end: socket.socket, arguments: argparse.Namespace, **request: Any) -> d
         raise Failure("not-running", what, advice="kill it, and start the site again") from None
     except (EOFError, ConnectionError):
         cause = directory.last_line(directory.ERROR_LOG)
-        advice = f"see {directory.LOG}, and run holdfast-buildbot start"
+        advice = f"see {directory.log()}, and run holdfast-buildbot start"
         raise Failure("not-running", "the supervisor has ended", cause, advice) from None
     finally:
         end.close()
@@ -251,6 +290,8 @@ def _say(result: dict[str, Any], arguments: argparse.Namespace) -> int:
 
 def _unusable(error: OSError) -> Failure:
     advice = "run this as the user of the master, and check the free space of its disk"
+    if error.errno == errno.EROFS:
+        advice = f"mount a tmpfs or another writable folder at {directory.HOME.absolute()}"
     return Failure("system", "the master's directory cannot be used", str(error), advice)
 
 

@@ -62,6 +62,16 @@ def make_home() -> None:
     HOME.mkdir(mode=0o700, exist_ok=True)
 
 
+def is_writable() -> bool:
+    """Whether files can be made beside ``.holdfast``, which may be a mount of its own."""
+    return os.access(".", os.W_OK)
+
+
+def log() -> Path:
+    """Returns the site's log. That of a read-only directory is in ``.holdfast``."""
+    return LOG if is_writable() or os.access(LOG, os.W_OK) else HOME / LOG
+
+
 def named_pid() -> int | None:
     """Returns the content of the pid file, which may be stale."""
     with contextlib.suppress(OSError, ValueError):
@@ -72,15 +82,15 @@ def named_pid() -> int | None:
 def note(text: str) -> None:
     """Logs a line in ``twistd.log`` and on standard output. A full disk must not stop the site."""
     line = f"{time.strftime('%Y-%m-%d %H:%M:%S%z')} [holdfast-buildbot] {text}\n"
-    with contextlib.suppress(OSError), LOG.open("a", encoding="utf-8", errors="replace") as log:
-        log.write(line)
+    with contextlib.suppress(OSError), log().open("a", encoding="utf-8", errors="replace") as file:
+        file.write(line)
     with contextlib.suppress(OSError):
         os.write(sys.stdout.fileno(), line.encode(errors="replace"))
 
 
 def last_line(path: Path) -> str:
     """Returns the last line of a log, or nothing."""
-    with contextlib.suppress(OSError), path.open("rb") as log:
-        log.seek(max(0, log.seek(0, os.SEEK_END) - 2000))
-        return log.read().decode(errors="replace").strip().rpartition("\n")[2]
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - 2000))
+        return file.read().decode(errors="replace").strip().rpartition("\n")[2]
     return ""

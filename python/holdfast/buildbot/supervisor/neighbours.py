@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
+import shlex
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from holdfast.buildbot.supervisor import directory, processes, wire
 from holdfast.buildbot.supervisor.wire import Failure
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 _IN_FOREGROUND = re.compile(
     rb"[^\0]*python.*[/\0](buildbot\0(re)?start\0.*--nodaemon|twistd\0.*buildbot\.tac)\0"
@@ -69,6 +74,21 @@ def stock_master() -> int | None:
     return None
 
 
+def coming_start() -> int | None:
+    """Returns a process that prepares a start in this directory, as a container's command does.
+
+    It runs ``upgrade-master`` or ``start --nodaemon``, or is a shell with the latter in its ``-c``.
+    This process's own callers do not count, because they wait for it.
+    """
+    for pid in processes.everyone() - processes.ancestors():
+        # It may have ended meanwhile, or have a script that only a real shell can read.
+        with contextlib.suppress(OSError, ValueError):
+            words = os.fsdecode(_command_of(pid)).split("\0")[:-1]
+            if any(_leads_here(pid, one) for one in _directories_to_start(words)):
+                return pid
+    return None
+
+
 def refuse_stock_master() -> None:
     """Raises a failure if Buildbot runs here without the supervisor."""
     if pid := stock_master():
@@ -78,6 +98,34 @@ def refuse_stock_master() -> None:
             f"it is process {pid}",
             "stop it, for example with buildbot stop --clean, then run holdfast-buildbot start",
         )
+
+
+def _directories_to_start(words: list[str]) -> Iterator[str]:
+    program = os.path.basename(words[0]) if words else ""
+    is_shell = program in ("sh", "ash", "bash", "dash")
+    if is_shell and len(words) > 2 and re.fullmatch(r"-\w*c\w*", words[1]):
+        script = shlex.shlex(words[2], posix=True, punctuation_chars=True)
+        script.whitespace_split = True
+        words = list(script)
+    elif not program.startswith("python"):
+        return
+    for nth, (path, verb) in enumerate(zip(words, words[1:])):
+        name = os.path.basename(path)
+        rest = list(itertools.takewhile(lambda one: one.strip("();<>|&"), words[nth + 2 :]))
+        is_start = (name, verb) == ("holdfast-buildbot", "start") and "--nodaemon" in rest
+        if is_start or (name.endswith("buildbot") and verb == "upgrade-master" and not is_shell):
+            # A number is the value of a flag, or a descriptor.
+            yield next((one for one in rest if not re.fullmatch(r"-.*|\d[\d.]*", one)), ".")
+
+
+def _leads_here(pid: int, path: str) -> bool:
+    """Whether a path is the working directory, as another process sees it."""
+    try:
+        return os.path.samefile(f"/proc/{pid}/{'root' if path[0] == '/' else 'cwd'}/{path}", ".")
+    except PermissionError:
+        # In a container, even root cannot follow the links of another user's process.
+        mine, its = (Path(f"/proc/{one}/mountinfo").read_bytes() for one in ("self", pid))
+        return path[0] == "/" and mine == its and os.path.samefile(path, ".")
 
 
 def _command_of(pid: int) -> bytes:

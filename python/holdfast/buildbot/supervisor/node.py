@@ -68,7 +68,7 @@ class Node:
             self._kill(None)
         elif self._has_lost_files():
             self._kill("its files were deleted")
-        elif shutil.disk_usage(".").free < FREE_BYTES_MIN:
+        elif _free_bytes() < FREE_BYTES_MIN:
             self._served_s = 0.0
             self._kill("the disk is nearly full")
         elif is_serving:
@@ -119,7 +119,7 @@ class Node:
         foreign = ("HOLDFAST_", "NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_")
         env = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
         try:
-            if shutil.disk_usage(".").free < (FREE_BYTES_MIN if NODE.exists() else START_BYTES_MIN):
+            if _free_bytes() < (FREE_BYTES_MIN if NODE.exists() else START_BYTES_MIN):
                 raise OSError(f"it needs {START_BYTES_MIN >> 20} MiB of free disk space")
             command = [
                 _program(python),
@@ -150,6 +150,14 @@ class Node:
         if why != self.trouble:
             note(f"the site goes on without its node: {why}")
         self.trouble = why
+
+
+def _free_bytes() -> int:
+    """The node's folder may be a mount of its own, or deleted."""
+    try:
+        return shutil.disk_usage(directory.HOME).free
+    except FileNotFoundError:
+        return shutil.disk_usage(".").free
 
 
 def _program(python: str) -> str:

@@ -1,18 +1,24 @@
 """The supervisor's hold on its directory: the locks, the control socket and the pid file.
 
-A deploy may delete any of its files, so the lock that counts is on the directory itself. The lock
-on ``.holdfast`` keeps out release 0.5.0.
+A deploy may delete any of its files, so the lock that counts is on the directory itself. It is a
+lock of fcntl(2), which leaves flock(1) on the directory to the site's scripts. The ``flock`` on
+``.holdfast`` keeps out releases 0.5.0 and 0.6.0.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
+import hashlib
 import os
 import resource
 import shutil
 import socket
+import struct
 import time
+from pathlib import Path
+from typing import Callable
 
 from holdfast.buildbot.supervisor import directory, neighbours, processes
 from holdfast.buildbot.supervisor.directory import CONTROL, ERROR_LOG, HOME, PID_FILE, note
@@ -28,6 +34,11 @@ PID_DESCRIPTOR = 1000
 """So high that a new process with the same id does not have it."""
 _HOST_NAMESPACE = 0xEFFFFFFC
 """The inode of the first process namespace: ``PROC_PID_INIT_INO`` of Linux."""
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
+"""A Python that was built for an old C library lacks these names."""
+_RANGE = struct.Struct("hhqqi0q")
+"""``struct flock``: the kind, whence, start, length and pid."""
 
 
 class Occupancy:
@@ -35,10 +46,10 @@ class Occupancy:
 
     def __init__(self, *, is_foreground: bool) -> None:
         self.is_foreground = is_foreground
-        self.locks = [_locked(".")]
+        self.locks = [_locked(".", _lock_directory)]
         """The descriptors that all children inherit."""
         directory.make_home()
-        self.locks.append(_locked(str(HOME)))
+        self.locks.append(_locked(str(HOME), _flock))
         neighbours.refuse_stock_master()
         self.door = self._open_door()
         self._missing_s: float | None = None
@@ -46,11 +57,13 @@ class Occupancy:
         self._trouble: str | None = None
 
     def announce(self) -> None:
-        """Makes this process the one that Buildbot's commands signal."""
+        """Makes this process the one that Buildbot's commands signal, if it can write that."""
+        if not directory.is_writable():
+            return
         if self._pid_link is None and self.is_foreground and _is_in_container():
             self._pid_link = _link_to_pid()
         # Buildbot's commands fail on an empty file, which a full disk would leave.
-        aside = HOME / PID_FILE
+        aside = Path(f"{PID_FILE}.new")
         aside.unlink(missing_ok=True)
         if self._pid_link is None:
             aside.write_text(str(os.getpid()))
@@ -61,7 +74,8 @@ class Occupancy:
     def keep(self, seconds: float) -> None:
         """Makes deleted files again, and bounds the logs."""
         try:
-            if self._has_door() and directory.named_pid() == os.getpid():
+            is_announced = directory.named_pid() == os.getpid() or not directory.is_writable()
+            if self._has_door() and is_announced:
                 self._missing_s = None
             elif self._missing_s is None:
                 self._missing_s = 0.0
@@ -87,7 +101,7 @@ class Occupancy:
     def leave(self) -> None:
         """Removes the files that say that the site runs."""
         CONTROL.unlink(missing_ok=True)
-        if directory.named_pid() == os.getpid():
+        if directory.named_pid() == os.getpid() and directory.is_writable():
             PID_FILE.unlink()
 
     def _has_door(self) -> bool:
@@ -97,11 +111,14 @@ class Occupancy:
             return False
 
     def _open_door(self) -> socket.socket:
-        HOME.chmod(0o700)
+        # A container's tmpfs belongs to root, whoever runs the master.
+        if HOME.stat().st_uid == os.geteuid() or not os.path.ismount(HOME):
+            HOME.chmod(0o700)
         (HOME / ".gitignore").write_text("*\n")
         CONTROL.unlink(missing_ok=True)
         door = socket.socket(socket.AF_UNIX)
         door.bind(str(CONTROL))
+        CONTROL.chmod(0o600)
         door.listen()
         door.setblocking(False)
         self._control = CONTROL.stat()
@@ -112,7 +129,7 @@ class Occupancy:
         if not os.path.samestat(os.fstat(self.locks[1]), HOME.stat()):
             lock = os.open(HOME, os.O_RDONLY)
             try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _flock(lock)
                 os.dup2(lock, self.locks[1], inheritable=False)
             finally:
                 os.close(lock)
@@ -126,11 +143,24 @@ class Occupancy:
             note(f"{HOME} was deleted, and is made again. Exclude it from your deploys")
 
 
-def _locked(path: str) -> int:
+def lock_name() -> str:
+    """Names the lock on the working directory, or returns nothing if the kernel has no name.
+
+    A lock counts only on one kernel. So a copy of the directory has another name, and so has the
+    same directory on another machine. A host's name and the directory's path do not matter.
+    """
+    try:
+        boot, place = _BOOT_ID.read_text(), os.stat(".")
+    except OSError:
+        return ""
+    return hashlib.sha256(f"{boot} {place.st_dev} {place.st_ino}".encode()).hexdigest()[:12]
+
+
+def _locked(path: str, take: Callable[[int], None]) -> int:
     lock = os.open(path, os.O_RDONLY)
     for _ in range(round(LOCK_S / 0.05)):
         with contextlib.suppress(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            take(lock)
             return lock
         if end := directory.connect():
             end.close()
@@ -141,9 +171,33 @@ def _locked(path: str) -> int:
     raise Failure(
         "already-running",
         "the site is already running",
-        f"its supervisor is process {pid}" if pid else "a process has locked its directory (flock)",
+        f"its supervisor is process {pid}" if pid else "another process has locked its directory",
         "holdfast-buildbot restart loads new code, and holdfast-buildbot status shows the masters",
     )
+
+
+def _flock(lock: int) -> None:
+    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _lock_directory(lock: int) -> None:
+    """A directory takes only shared locks. So this takes one, and then looks for a second."""
+
+    def call(command: int, kind: int) -> int:
+        answer = fcntl.fcntl(lock, command, _RANGE.pack(kind, os.SEEK_SET, 0, 0, 0))
+        return int(_RANGE.unpack(answer)[0])
+
+    try:
+        call(_F_OFD_SETLK, fcntl.F_RDLCK)
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        # This kernel has no locks of open files.
+        _flock(lock)
+        return
+    if call(_F_OFD_GETLK, fcntl.F_WRLCK) != fcntl.F_UNLCK:
+        call(_F_OFD_SETLK, fcntl.F_UNLCK)
+        raise BlockingIOError
 
 
 def _is_in_container() -> bool:

@@ -116,6 +116,27 @@ def everyone() -> set[int]:
     return set(map(int, filter(str.isdigit, os.listdir("/proc")))) - {os.getpid()}
 
 
+def ancestors() -> set[int]:
+    """Returns the ids of this process's parent, of its parent, and so on."""
+    found, pid = set(), os.getppid()
+    # ``hidepid`` hides those of other users.
+    with contextlib.suppress(OSError):
+        while pid:
+            found.add(pid)
+            pid = int(stat_of(pid)[1])
+    return found
+
+
+def close_inherited(kept: Sequence[int]) -> None:
+    """Closes the caller's other descriptors above standard error, such as the lock of a deploy."""
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {0, 1, 2, *kept}:
+        # The listing's own descriptor is closed already.
+        with contextlib.suppress(OSError):
+            # Python opens none that is inheritable.
+            if os.get_inheritable(descriptor):
+                os.close(descriptor)
+
+
 def file_in_memory() -> BinaryIO:
     """Returns a file without a name or a buffer."""
     # A Python that was built for an old C library lacks the call.

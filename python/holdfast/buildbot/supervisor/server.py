@@ -99,7 +99,7 @@ class Server:
     def _read_signals(self) -> None:
         for number in self._signals.recv(256):
             if number == signal.SIGHUP:
-                self._site.reconfigure()
+                self._site.reconfigs.ask()
             elif number != signal.SIGCHLD:
                 self._site.stop(signal.SIGUSR1 if number == signal.SIGUSR1 else signal.SIGTERM)
 
@@ -124,6 +124,8 @@ class Server:
                 caller.channel.socket.close()
             if message is not None and "waiting" not in message:
                 caller.channel.socket.close()
+            if caller.answer is not None and caller.channel.socket.fileno() < 0:
+                caller.answer.close()
         self._callers = [one for one in self._callers if one.channel.socket.fileno() >= 0]
 
     def _next_message(self, caller: _Caller) -> dict[str, Any] | None:

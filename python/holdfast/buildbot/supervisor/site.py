@@ -7,22 +7,26 @@ because it could win the role, and then the active master, which drains.
 Invariants:
 
 - At most three masters run, and only one of them drains.
-- A generation that has only passed a trial is given up if its first master does not start.
+- A generation that has only passed a trial is given up if its masters do not start.
+- A lack of memory ends or delays a standby, but refuses no restart.
 - A master counts as dead only when it has been reaped.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 import signal
 import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING, Callable
 
-from holdfast.buildbot.supervisor import processes
+from holdfast.buildbot.supervisor import memory, occupancy, processes
 from holdfast.buildbot.supervisor.directory import STANDBY_LOG, note
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.node import Node
+from holdfast.buildbot.supervisor.reconfigs import Reconfigs
 from holdfast.buildbot.supervisor.sockets import Sockets, inherited
 from holdfast.buildbot.supervisor.twin import Twin
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure, Orders
@@ -42,6 +46,8 @@ STUCK_S = 20.0
 """The same for one that has not answered its signal. It will see that before it sees the role."""
 HURRY_S = 15.0
 """How long ``restart --now`` lets an old master stop in order, in seconds."""
+TRIES_MAX = 5
+"""How often the master of a queued restart may fail to start. The site has no standby meanwhile."""
 
 
 class Site:
@@ -57,7 +63,6 @@ class Site:
         self._sweeper = processes.Sweeper(locks)
         self._shared = [*locks, *inherited()]
         self._path = path
-        self._is_foreground = is_foreground
         self._start_limit_s = START_MIN_S
         self._trying_s = 0.0
         self._is_urgent = False
@@ -69,15 +74,19 @@ class Site:
         """The newest generation of which a master has finished its start."""
         self.crash: tuple[int, str] | None = None
         """The generation of the last master that has ended unasked after its start, and how."""
-        self._run = secrets.token_hex(6)
+        lock = occupancy.lock_name()
+        self._orders = Orders(lock + secrets.token_hex(6), lock, is_foreground=is_foreground)
+        """What all masters are told."""
         self._started = 0
         self._backoff = processes.Backoff()
         self._has_lost_one = False
         self._needs_node = True
         """Until a master says otherwise, so that the node is ready for the first one."""
-        self._updates: dict[int, int] = {}
-        """The successful reconfigurations of each master that the others were told of."""
-        self._reconfiguring: Twin | None = None
+        self._failed_starts = 0
+        """Those of the current generation."""
+        self._awaited: list[int] = []
+        """The generation of each restart whose caller still waits."""
+        self.reconfigs = Reconfigs()
         self.node = Node(locks)
         self.sockets = Sockets()
         self.twins: list[Twin] = []
@@ -89,11 +98,8 @@ class Site:
         """The newest one that has not started."""
         self.failure: Failure | None = None
         """Why the last master of the current generation has not started."""
-        self.deployed: dict[str, str] = {}
-        """The files of the last successful start, restart or reconfiguration."""
-        self.reconfigs_asked = self.reconfigs_done = 0
-        self.reconfig_failure: Failure | None = None
-        self._reconfig_serves = 0
+        self.memory_warnings: list[str] = []
+        """What the memory limit has meant for the newest restart."""
         self.stop_signal: signal.Signals | None = None
 
     @property
@@ -122,13 +128,22 @@ class Site:
         # It takes the place of a restart that is being tried.
         self._is_urgent = is_urgent or (self._is_urgent and self.is_trying)
         self._wanted = environment
+        self.memory_warnings = []
         self.asked += 1
         return self.asked
 
-    def reconfigure(self) -> int:
-        """Asks for a reconfiguration, and returns its number."""
-        self.reconfigs_asked += 1
-        return self.reconfigs_asked
+    @contextlib.contextmanager
+    def awaiting(self, generation: int) -> Iterator[None]:
+        """Marks a restart whose caller is told of a failure, so that it is not tried again."""
+        self._awaited.append(generation)
+        try:
+            yield
+        finally:
+            self._awaited.remove(generation)
+
+    def crowding(self) -> str | None:
+        """Describes the lack of memory for a further master, if at least two run."""
+        return self._shortage() if sum(not _has_withdrawn(x) for x in self.twins) >= 2 else None
 
     def stop(self, how: signal.Signals) -> None:
         """Asks for a stop with SIGTERM, or with SIGUSR1 for one that waits for the builds."""
@@ -156,7 +171,10 @@ class Site:
             self._replenish(seconds)
         else:
             self._wind_down(self.stop_signal)
-        self._follow_reconfigurations()
+        self.reconfigs.follow(self.twins, self.generation)
+        # One that hands over would only be held up, so its heir is asked.
+        if (active := self.active) and not (active.is_leaving and self.standby):
+            self.reconfigs.pass_to(active, self.twins)
         self._serve(seconds)
 
     def _with(self, *roles: str) -> Iterator[Twin]:
@@ -189,7 +207,6 @@ class Site:
     def _ended(self, twin: Twin, code: int) -> None:
         twin.ended(code)
         self.twins.remove(twin)
-        self._updates.pop(twin.pid, None)
         self._sweeper.watch([one.pid for one in self.twins])
         if twin.orders.is_trial and twin.role != STARTING:
             self._accept(twin)
@@ -204,7 +221,10 @@ class Site:
             self._backoff.ended(was_sound=twin.vigil.running_s >= processes.SOUND_S)
             if twin.role == STARTING:
                 self.failure = twin.failure("a master does not start")
-                self._fall_back(self.failure)
+                self._failed_starts += 1
+                is_awaited = any(self._proven[0] < x <= self.generation for x in self._awaited)
+                if is_awaited or self.active is None or self._failed_starts >= TRIES_MAX:
+                    self._fall_back(self.failure)
             else:
                 self.crash = (twin.generation, f"{twin} {processes.describe_end(code)}")
 
@@ -215,15 +235,41 @@ class Site:
                 self._accept(twin)
             elif twin.role == STARTING and twin.generation < self.asked:
                 twin.ask_to_end(signal.SIGKILL)
-        if self.is_trying and not candidates:
-            self._start(self.asked, self._refuse, is_trial=not self._free_slots())
+        if self.is_trying and not candidates and self._make_room():
+            # A trial soon gives its memory back, and the restart has to wait for a drain anyway.
+            is_trial = not self._free_slots() or self.crowding() is not None
+            self._start(self.asked, self._refuse, is_trial=is_trial)
+
+    def _make_room(self) -> bool:
+        """Ends the standby if the candidate needs its memory. Returns whether that may start."""
+        if (shortage := self._shortage()) is None:
+            return True
+        idle = [one for one in self.twins if one.is_idle and not _has_withdrawn(one)]
+        # Otherwise the standby is about to get the role.
+        if self.active is not None and not self.active.is_leaving:
+            for twin in (one for one in idle if not one.is_leaving):
+                self._warn_of_memory(f"the standby ends before the new master starts: {shortage}")
+                twin.ask_to_end(signal.SIGUSR1)
+        if self.active is not None and any(one.is_leaving for one in idle):
+            return False
+        self._warn_of_memory(f"the kernel may kill the new master: {shortage}")
+        return True
+
+    def _shortage(self) -> str | None:
+        started = [one.pid for one in self.twins if one.role != STARTING]
+        return memory.shortage(started, [one.pid for one in self._with(STARTING)])
+
+    def _warn_of_memory(self, warning: str) -> None:
+        note(warning)
+        self.memory_warnings.append(warning)
 
     def _accept(self, twin: Twin) -> None:
-        self.generation, self.deployed = twin.generation, twin.report.files
+        self.generation = twin.generation
+        self.reconfigs.restarted(twin)
         self.environment = twin.environment
         if self._is_urgent and twin.generation == self.asked:
             self._hurried_below = twin.generation
-        self.failure = self.reconfig_failure = None
+        self.failure, self._failed_starts = None, 0
         self._has_lost_one = False
         self._backoff = processes.Backoff()
 
@@ -258,7 +304,7 @@ class Site:
         old = [one for one in self.twins if one.generation < self.generation]
         for twin in old:
             # It may have become active a moment ago, so it gets the signal that spares builds.
-            if twin.role in (STARTING, STANDBY) and not twin.is_leaving:
+            if twin.is_idle and not twin.is_leaving:
                 twin.ask_to_end(signal.SIGUSR1)
         active, heir = self.active, self.standby
         rivals = [one for one in old if not _has_withdrawn(one)]
@@ -282,7 +328,10 @@ class Site:
         if sum(not one.is_leaving for one in accepted) >= 2:
             self.failure = None
         elif self._free_slots() and self._backoff.is_due:
-            self._start(self.generation, failed)
+            # ``restart --now`` ends no busy master before a new one is there.
+            needs_heir = all(one.generation < self._hurried_below for one in accepted)
+            if needs_heir or self.crowding() is None:
+                self._start(self.generation, failed)
 
     def _wind_down(self, how: signal.Signals) -> None:
         """The standby goes first, or the stop would make it active."""
@@ -297,15 +346,14 @@ class Site:
         self, generation: int, failed: Callable[[Failure], None], *, is_trial: bool = False
     ) -> None:
         self._started += 1
-        orders = Orders(
-            self._run,
-            self._started,
-            min(self._free_slots(), default=0),
+        orders = replace(
+            self._orders,
+            nth=self._started,
+            slot=min(self._free_slots(), default=0),
             is_trial=is_trial,
             is_first=self.generation == 0,
             endpoint=self.node.endpoint,
             database=next(filter(None, (one.report.database for one in self.twins)), ""),
-            is_foreground=self._is_foreground,
             renewals=self.sockets.renewals,
         )
         environment = self._wanted if generation > self.generation else self.environment
@@ -315,47 +363,9 @@ class Site:
             failed(Failure("system", "a master cannot be started", str(error)))
             return
         twin.is_replacement = self._has_lost_one and generation == self.generation
-        twin.reconfigs_before = self.reconfigs_asked
+        twin.reconfigs_before = self.reconfigs.asked
         self.twins.append(twin)
         self._sweeper.watch([one.pid for one in self.twins])
-
-    def _follow_reconfigurations(self) -> None:
-        """The active master reconfigures first, and the others follow if it has succeeded."""
-        for twin in self.twins:
-            has_updated = twin.report.updates > self._updates.get(twin.pid, 0)
-            if has_updated and twin.role == DRAINING:
-                # One of its builds has asked for that, and has meant the site.
-                self.reconfigure()
-            elif has_updated and twin.role == ACTIVE:
-                self.reconfig_failure = None
-                if twin.generation == self.generation:
-                    self.deployed = twin.report.files
-                for other in self._with(STARTING, STANDBY):
-                    other.order(reconfig=other.orders.reconfig + 1)
-            self._updates[twin.pid] = twin.report.updates
-        self._ask_to_reconfigure()
-
-    def _ask_to_reconfigure(self) -> None:
-        active = self.active
-        # One that hands over would only be held up, so its heir is asked.
-        if active is None or (active.is_leaving and self.standby):
-            return
-        if active is self._reconfiguring:
-            if active.report.reconfig < active.orders.reconfig:
-                return
-            self.reconfigs_done = self._reconfig_serves
-            if active.report.errors:
-                self.reconfig_failure = active.failure("the reconfiguration has failed")
-        self._reconfiguring = None
-        if self.reconfigs_done == self.reconfigs_asked:
-            return
-        staying = (one for one in self.twins if one is active or not one.is_leaving)
-        if all(one.reconfigs_before == self.reconfigs_asked for one in staying):
-            # They have read the files after the request.
-            self.reconfigs_done = self.reconfigs_asked
-        else:
-            self._reconfiguring, self._reconfig_serves = active, self.reconfigs_asked
-            active.order(reconfig=active.orders.reconfig + 1)
 
     def _serve(self, seconds: float) -> None:
         """Keeps the node and the sockets that the masters need, and tells them who lives."""

@@ -94,8 +94,22 @@ def refuse_failed_services(warnings: Iterable[str]) -> None:
             "service-failed",
             "a service has failed to start; the new master stays active without it",
             "\n".join(failed),
-            f"correct it and run holdfast-buildbot restart; {directory.LOG} has the details",
+            f"correct it and run holdfast-buildbot restart; {directory.log()} has the details",
         )
+
+
+def exit_code(status: dict[str, Any], *, is_strict: bool) -> int:
+    """Returns the command's. It reads only what the supervisors of all releases say."""
+    has_failure = any(
+        one.startswith((wire.FAILED_RESTART, wire.FAILED_RECONFIG))
+        or wire.FAILED_TO_START in one
+        or wire.FAILED_TO_ACTIVATE in one
+        for one in status["warnings"]
+    )
+    is_serving = status["verdict"] in ("healthy", "no-standby")
+    if is_strict and is_serving and (has_failure or status["restart"]):
+        return 1
+    return VERDICTS[status["verdict"]][0]
 
 
 def text(status: dict[str, Any]) -> Iterator[str]:
@@ -146,8 +160,8 @@ def _master(twin: Twin) -> dict[str, Any]:
 
 def _warnings(site: Site) -> Iterator[str]:
     if site.refused is not None and site.refused[0] > site.generation:
-        yield f"the last restart has failed, and the old code runs: {site.refused[1].cause}"
-    for failure in filter(None, (site.failure, site.reconfig_failure)):
+        yield f"{wire.FAILED_RESTART}, and the old code runs: {site.refused[1].cause}"
+    for failure in filter(None, (site.failure, site.reconfigs.failure)):
         yield f"{failure.what}: {failure.cause}"
     for twin in site.twins:
         report = twin.report
@@ -159,7 +173,7 @@ def _warnings(site: Site) -> Iterator[str]:
                 if limit_s
                 else "It is ended"
             )
-            yield f"{_blocked(twin)}; {directory.LOG} shows where. {end} by restart --now"
+            yield f"{_blocked(twin)}; {directory.log()} shows where. {end} by restart --now"
         elif twin.vigil.lingering_s >= vigil.SLOW_S:
             yield f"{twin} has no work left, and does not exit. restart --now ends it"
         for name in report.starting_services if twin.role == wire.ACTIVE else ():
@@ -168,13 +182,15 @@ def _warnings(site: Site) -> Iterator[str]:
             yield "the active master runs in another directory on the same database"
         if twin.role == wire.STANDBY and report.errors:
             yield f"{twin} has not followed a reconfiguration: {report.errors[0]}"
-        elif twin.generation == site.generation and (names := _undeployed(twin, site.deployed)):
+        elif names := _undeployed(twin, site):
             more = " and others" if len(names) > FILES_SHOWN_MAX else ""
             yield (
                 f"{twin} has loaded changes that nobody has deployed, in "
                 f"{', '.join(names[:FILES_SHOWN_MAX])}{more}. To deploy them, run restart"
             )
-    if shutil.disk_usage(".").free < FULL_BYTES:
+    if not any(one.is_idle for one in site.twins) and (shortage := site.crowding()):
+        yield f"a standby starts when the old master has ended: {shortage}"
+    if directory.is_writable() and shutil.disk_usage(".").free < FULL_BYTES:
         yield "the disk is full: hooks and builds wait until it has space"
     if site.node.trouble and site.node.status():
         yield f"the site runs without its node: {site.node.trouble}"
@@ -192,9 +208,9 @@ def _duration(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-def _undeployed(twin: Twin, deployed: dict[str, str]) -> list[str]:
-    report = twin.report
-    if twin.role == wire.STARTING or report.reconfig < twin.orders.reconfig:
+def _undeployed(twin: Twin, site: Site) -> list[str]:
+    report, deployed = twin.report, site.reconfigs.deployed
+    if twin.generation != site.generation or not twin.has_loaded:
         return []
     names = sorted(name for name, one in report.files.items() if deployed.get(name, one) != one)
     files = [name for name in names if name != wire.CONFIGURATION]

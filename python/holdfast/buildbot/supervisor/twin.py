@@ -10,7 +10,7 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.supervisor import directory, processes, sockets, wire
+from holdfast.buildbot.supervisor import directory, memory, processes, sockets, wire
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.vigil import SLOW_S, Vigil
 from holdfast.buildbot.supervisor.wire import Channel, Failure, Orders, Report
@@ -74,6 +74,7 @@ class Twin:
         self.reports, self.loans = Channel(reports), Channel(loans)
         reports.setblocking(False)
         loans.setblocking(False)
+        memory.rank(self.pid, is_idle=not orders.is_first)
         self._send()
 
     @property
@@ -85,6 +86,16 @@ class Twin:
     def is_leaving(self) -> bool:
         """Whether it will end, perhaps after its builds."""
         return self.signalled is not None or self.report.is_stopping
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is starting or stands by, so that its end costs no build."""
+        return self.role in (wire.STARTING, wire.STANDBY)
+
+    @property
+    def has_loaded(self) -> bool:
+        """Whether it has finished its start, and each reconfiguration that it was asked for."""
+        return self.role != wire.STARTING and self.report.reconfig >= self.orders.reconfig
 
     def __str__(self) -> str:
         return f"master {self.orders.slot} (pid {self.pid})"
@@ -123,6 +134,8 @@ class Twin:
         for fields in self.reports.receive():
             before, self.report = self.report, wire.parsed(Report, fields)
             self.vigil.heard(before, self.report)
+            if self.role != before.role and self._process.returncode is None:
+                memory.rank(self.pid, is_idle=self.is_idle)
 
     def lend(self, kept: sockets.Sockets) -> None:
         """Answers its request for a socket. Raises ``EOFError`` when it has ended."""
@@ -153,12 +166,12 @@ class Twin:
     def failure(self, what: str) -> Failure:
         """Says why its start or its last reconfiguration has failed."""
         report, code = self.report, self._process.returncode
-        log = directory.LOG if self.orders.is_first else directory.STANDBY_LOG
+        log = directory.log() if self.orders.is_first else directory.STANDBY_LOG
         cause = "\n".join(report.errors)
         if not cause and code is not None:
             cause = f"it {processes.describe_end(code)}. {directory.last_line(directory.ERROR_LOG)}"
         if self.role != wire.STARTING:
-            log = directory.LOG
+            log = directory.log()
         advice = _ADVICE.get(report.error_code, f"correct it and try again; {log} has the details")
         return Failure(report.error_code, what, cause.strip(), advice)
 

@@ -30,6 +30,9 @@ FAILED_TO_START = "has failed to start: "
 """Part of the warning about a service, which also passes a supervisor of release 0.5.0."""
 FAILED_TO_ACTIVATE = "has failed in its activation: "
 """The same for a scheduler or change source, without which stock Buildbot starts too."""
+FAILED_RESTART = "the last restart has failed"
+FAILED_RECONFIG = "the reconfiguration has failed"
+"""These begin the warnings about a deploy, in all releases."""
 
 STARTING, STANDBY, ACTIVE, DRAINING = "starting", "standby", "active", "draining"
 CONFIGURATION = "the loaded configuration"
@@ -50,6 +53,8 @@ class Orders:
 
     run: str = ""
     """Identifies this run of the supervisor."""
+    lock: str = ""
+    """Identifies the directory's lock, if that is possible. Each run under it begins with this."""
     nth: int = 0
     """The number of this master among those of the run."""
     slot: int = 0

@@ -6,10 +6,20 @@ import os
 import signal
 import socket
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 
-from holdfast.buildbot.supervisor import answers, directory, processes, site, status
+from holdfast.buildbot.supervisor import answers, directory, memory, processes, site, status
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, Channel, Failure, Report
+
+MIB = 1 << 20
+MASTER_MIB = 100
+
+
+def put(folder, files):
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(str(content))
 
 
 class Process:
@@ -86,6 +96,10 @@ class Machine:
         monkeypatch.setattr(site, "Node", lambda _: NoNode())
         monkeypatch.setenv("SECRET", "of the site")
         monkeypatch.setenv("PYTHONPATH", "/release-1")
+        self.proc, self.limit_mib = Path("proc").absolute(), None
+        monkeypatch.setattr(memory, "PROC", self.proc)
+        mount = "9 1 0:9 / proc/group rw - cgroup2 cgroup2 rw"
+        put(self.proc / "self", {"cgroup": "0::/", "mountinfo": mount, "oom_score_adj": -5})
         self.site = site.Site([], "/srv/master", is_foreground=False)
 
     def close(self):
@@ -101,6 +115,9 @@ class Machine:
     def wait(self, seconds=2, step=1):
         for _ in range(seconds // step):
             self.now += step
+            if self.limit_mib:
+                mib = {"max": self.limit_mib, "current": MASTER_MIB * len(self.living)}
+                put(self.proc / "group", {f"memory.{x}": mib[x] * MIB for x in mib})
             for twin in self.site.twins:
                 self.all[twin.pid].run()
                 twin.read_reports()
@@ -153,6 +170,7 @@ class Machine:
         return directory.LOG.read_text()
 
     def _spawn(self, command, env, **_):
+        put(self.proc, {f"{len(self.all)}/status": f"RssAnon:\t{MASTER_MIB * 1024} kB"})
         self.all.append(Process(len(self.all), command, env))
         return self.all[-1]
 

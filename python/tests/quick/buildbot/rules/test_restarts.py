@@ -8,7 +8,7 @@ from signal import SIGKILL, SIGTERM, SIGUSR1
 
 import pytest
 
-from holdfast.buildbot.supervisor import legacy
+from holdfast.buildbot.supervisor import legacy, site, status
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure
 
@@ -18,7 +18,7 @@ NEW = {"python": "/new/python", "variables": {"PYTHONPATH": "/release-2"}}
 def pass_trial(machine):
     trial = machine.started()
     assert machine.orders(trial).is_trial
-    trial.says(role=STANDBY, is_stopping=True).exits()
+    trial.says(role=STANDBY, is_stopping=True, files={"master.cfg": "2", "own.py": "2"}).exits()
     machine.wait()
 
 
@@ -155,6 +155,71 @@ def test_release_that_passes_only_its_trial_is_given_up_with_its_urgency(machine
     machine.started().stands_by()
     machine.wait()
     assert (old.signals, active.signals) == ([SIGUSR1], [])
+
+
+def queue(machine):
+    """Returns the active master, and the first master of a restart whose caller has gone."""
+    _, active, standby = machine.trio()
+    machine.ask("restart", **NEW)
+    pass_trial(machine)
+    standby.exits()
+    return active, machine.started()
+
+
+def exit_codes(machine):
+    return [status.exit_code(status.of(machine.site), is_strict=one) for one in (False, True)]
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_queued_release_is_tried_a_few_times(machine, is_given_up):
+    active, _ = queue(machine)
+    for _ in range(site.TRIES_MAX - 1 + is_given_up):
+        machine.all[-1].says(errors=["the vault does not answer"]).exits(1)
+        machine.wait(10)
+    standby = machine.all[-1].stands_by()
+    machine.wait()
+    assert standby.python == (active.python if is_given_up else "/new/python")
+    assert ("the vault" in machine.warnings()) == is_given_up
+    assert exit_codes(machine) == [0, 1]
+
+
+def test_queued_release_is_not_tried_again_while_no_master_is_active(machine):
+    active, first = queue(machine)
+    active.exits(1), first.exits(1)
+    assert machine.started().python == active.python
+
+
+def test_reconfiguration_during_a_queued_restart_counts_as_a_deploy(machine):
+    active, heir = queue(machine)
+    heir.stands_by().says(files={"master.cfg": "2", "own.py": "2"})
+    machine.ask("reconfig")
+    for one, module in ((active, "1"), (heir, "2")):
+        machine.wait()
+        one.says(reconfig=1, updates=1, files={"master.cfg": "3", "own.py": module})
+    machine.wait()
+    assert machine.warnings() == ""
+    heir.exits(1)
+    machine.started().stands_by().says(files={"master.cfg": "4", "own.py": "2"})
+    machine.wait()
+    assert "nobody has deployed, in master.cfg." in machine.warnings()
+
+
+@pytest.mark.parametrize(
+    ("report", "codes"),
+    [
+        ({"warnings": ["no build starts"]}, [0, 0]),
+        ({"warnings": ["the service 'bot' has failed to start: OSError"]}, [0, 1]),
+        ({"errors": ["NameError"]}, [0, 1]),
+        ({"role": DRAINING}, [4, 4]),
+    ],
+)
+def test_strict_status_fails_on_a_failed_service_or_reconfiguration(machine, report, codes):
+    active, _ = machine.pair()
+    machine.ask("reconfig")
+    machine.wait()
+    active.says(reconfig=1, **report)
+    machine.wait()
+    assert exit_codes(machine) == codes
 
 
 def test_restart_shows_a_scheduler_that_fails_after_the_hand_over(machine):
