@@ -52,6 +52,9 @@ class Supervision(Protocol):
     def has_ended(self, epoch: str) -> bool:
         """Whether the process of a twin's epoch has ended."""
 
+    def has_same_lock(self, epoch: str) -> bool:
+        """Whether an epoch is known to have held this directory's lock, under whatever name."""
+
     def is_twin(self, name: str) -> bool:
         """Whether a name in Buildbot's database belongs to a master that a supervisor ran."""
 

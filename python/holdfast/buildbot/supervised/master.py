@@ -131,6 +131,11 @@ class Supervised:
         # No master of an earlier run is left, because each of them held the directory's lock.
         return run != orders.run or (int(nth) <= orders.started and int(nth) not in orders.living)
 
+    def has_same_lock(self, epoch: str) -> bool:
+        """See :class:`..core.supervision.Supervision`."""
+        lock = self._connection.orders.lock
+        return bool(lock) and epoch.startswith(lock)
+
     def is_twin(self, name: str) -> bool:
         """See :class:`..core.supervision.Supervision`."""
         return name == self.home or SLOT_MARK in name
@@ -307,9 +312,7 @@ class Supervised:
         place = f"{url.get_backend_name()}://{url.host or ''}:{url.port or ''}/{url.database}"
         if connection.orders.database not in ("", place):
             raise ConfigErrors([_OTHER_DATABASE])
-        if connection.orders.is_first and await namesakes.are_alive(
-            self._master, self.home, self.epoch
-        ):
+        if connection.orders.is_first and await namesakes.are_alive(self._master, self):
             connection.tell(error_code="already-running")
             raise ConfigErrors([f"another site runs on this database as {self.home}"])
         connection.tell(database=place)

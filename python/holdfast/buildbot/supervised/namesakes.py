@@ -19,22 +19,25 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.core.supervision import Supervision
+
 ANSWER_S = 2.5
-"""Five beats, in seconds. Only a start after a crash waits for them in vain."""
+"""Five beats, in seconds. Only a start after a power cut waits for them in vain."""
 
 
-async def are_alive(master: BuildMaster, home: str, epoch: str) -> bool:
-    """Whether a member with this home answers a knock."""
+async def are_alive(master: BuildMaster, me: Supervision) -> bool:
+    """Whether a member with this home, and perhaps another lock, answers a knock."""
     rows, pool = await Rows.named(master, "members"), master.db.pool
 
     def beats(conn: sa.Connection) -> set[tuple[str, int]]:
         members = (parsed(Member, text) for name, text in rows.all(conn).items() if name.isdigit())
-        return {(one.epoch, one.beat) for one in members if one.epoch and one.home == home}
+        found = ((one.epoch, one.beat) for one in members if one.epoch and one.home == me.home)
+        return {(epoch, beat) for epoch, beat in found if not me.has_same_lock(epoch)}
 
     before = await pool.do(beats)
     if not before:
         return False
-    await pool.do_with_transaction(rows.put, KNOCK, json.dumps(epoch))
+    await pool.do_with_transaction(rows.put, KNOCK, json.dumps(me.epoch))
     await task.deferLater(steady(master.reactor), ANSWER_S)
     await pool.do_with_transaction(rows.delete, KNOCK)
     return bool(await pool.do(beats) - before)

@@ -93,8 +93,8 @@ class Peers:
         self._was_blind = others is None
 
     def has_beaten(self, epoch: str) -> bool:
-        """Whether this master has ever seen an epoch write to this database."""
-        return epoch in self._beaten
+        """Whether this master has seen an epoch write to this database, or it ran in this place."""
+        return epoch in self._beaten or self._has_same_lock(epoch)
 
     def is_lively(self, masterid: int) -> bool:
         """Whether a member has just beaten, or is a twin that lives."""
@@ -106,7 +106,7 @@ class Peers:
     def is_living_twin(self, member: Member) -> bool:
         """Whether this master's supervisor runs a member."""
         supervision, epoch = self._supervision, member.epoch
-        if supervision is None or epoch is None or member.home != supervision.home:
+        if supervision is None or epoch is None or not self._is_of_this_directory(member):
             return False
         return not supervision.has_ended(epoch)
 
@@ -174,7 +174,15 @@ class Peers:
         )
 
     def _is_twin(self, peer: Peer) -> bool:
-        return self._supervision is not None and peer.seen.member.home == self._supervision.home
+        return self._is_of_this_directory(peer.seen.member)
+
+    def _is_of_this_directory(self, member: Member) -> bool:
+        """A new container has another host name, and so another home."""
+        is_at_home = self._supervision is not None and member.home == self._supervision.home
+        return is_at_home or self._has_same_lock(member.epoch)
+
+    def _has_same_lock(self, epoch: str | None) -> bool:
+        return bool(epoch and self._supervision and self._supervision.has_same_lock(epoch))
 
     def _note_death(self, peer: Peer) -> None:
         member = peer.seen.member
