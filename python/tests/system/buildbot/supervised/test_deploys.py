@@ -8,13 +8,14 @@ from __future__ import annotations
 import contextlib
 import shutil
 import sqlite3
+import subprocess
 
 import pytest
 
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG
 
-from .rig import RETRY, SUCCESS
+from .rig import COMMAND, RETRY, SUCCESS
 from .test_ports import SERVICE, told
 
 CONFIG = f"""
@@ -44,9 +45,16 @@ def rig(new_rig):
         (made.directory / "holdfast.cfg").write_text("everywhere = ['teller']")
         tac = made.directory / "buildbot.tac"
         tac.write_text(tac.read_text().replace("basedir = '.'", f"basedir = '{made.directory}'"))
-        made.run("start", "--start_timeout", str(HANG))
+        locks = ["flock", made.path / "lock", "flock", made.directory]
+        restart = [*COMMAND, "restart", "--start_timeout", str(HANG), made.directory]
+        subprocess.run([*locks, *restart], env=made.env, check=True)
         made.start_workers("w", "w2")
         yield made
+
+
+def test_daemon_keeps_no_lock_of_the_deploy_that_has_started_it(rig):
+    for path in (rig.path / "lock", rig.directory):
+        assert subprocess.run(["flock", "--nonblock", path, "true"]).returncode == 0
 
 
 def test_change_after_a_deletion_is_built(rig):

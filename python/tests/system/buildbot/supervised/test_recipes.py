@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import os
 import re
 import shlex
@@ -17,18 +18,18 @@ from tests.support.checkout import ROOT
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, report
 
-from .rig import SUCCESS, Hooks
+from .rig import COMMAND, SUCCESS, Hooks
 
 CONFIG = "import own; site['title'] = own.TITLE"
 FIRST, BROKEN, SECOND = "TITLE = 'first'", "import missing", "TITLE = 'second'"
 PROGRAMS = Path(sys.executable).parent
-CONTAINER = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c"]
+CONTAINER = ["unshare", "--pid", "--fork", "--mount-proc", "--uts", "--kill-child", "sh", "-c"]
 
 
 def blocks(rig, heading):
     page = (ROOT / "docs/guides/buildbot-one-machine.md").read_text()
     section = page.partition(f"# {heading}\n")[2].partition("\n#")[0]
-    section = section.replace("/srv", str(rig.path)).replace("/opt/buildbot/bin", str(PROGRAMS))
+    section = section.replace("/srv", str(rig.path)).replace("/opt/buildbot", str(PROGRAMS.parent))
     return re.findall(r"```\w+\n(.*?)```", section, re.S)
 
 
@@ -56,30 +57,70 @@ def deploy_twice_in_a_build(rig, name, deploy):
     report(f"deploy {name}", f"{len(hooks.accepted)} hooks, none refused, no build retried")
 
 
-def start_container(rig):
-    """Returns its first process, and the words that run a command in it."""
+def start_container(rig, before="true"):
+    """Returns its first process, and the words that run a command in it. It has a new host name."""
+    if os.geteuid() != 0:
+        pytest.skip("namespaces need root")
     rig.env["PATH"] = f"{PROGRAMS}:{rig.env['PATH']}"
-    outer = rig.start_in_foreground([*CONTAINER, blocks(rig, "In a container")[0]]).pid
-    first = int(subprocess.check_output(["ps", "-o", "pid=", "--ppid", str(outer)]))
+    script = f"hostname {os.urandom(4).hex()}; echo; {before} && {blocks(rig, 'In a container')[0]}"
+    with (rig.path / "output").open("wb") as output:
+        outer = subprocess.Popen([*CONTAINER, script], env=rig.env, stdout=output, cwd=rig.path)
+    rig.enter_context(outer), rig.callback(outer.kill)
+    children = ["pgrep", "--parent", str(outer.pid)]
+    wait_until(lambda: rig.log("../output"), "its shell runs")
+    first = int(subprocess.check_output(children))
     return first, f"nsenter --target {first} --pid --mount"
 
 
-def test_killed_container_starts_again_and_logs_to_its_output(new_rig):
-    if os.geteuid() != 0:
-        pytest.skip("process namespaces need root")
+def wait_for_container(rig, inside):
+    check = f"{inside} {blocks(rig, 'In a container')[2]}"
+    wait_until(lambda: "is the active one" in rig.log("../output"), "a master is active")
+    wait_until(lambda: succeeds(check, rig.env), "its health check passes")
+
+
+def log_to_output(rig):
+    tac = rig.directory / "buildbot.tac"
+    tac.write_text(re.sub(r"(?s)logfile = .*?emit\)", "", tac.read_text()))
+
+
+def test_container_takes_an_early_deploy_and_returns_after_a_kill(new_rig):
     with new_rig() as rig:
-        tac = rig.directory / "buildbot.tac"
-        tac.write_text(tac.read_text().replace("application.setComponent", ""))
-        os.kill(start_container(rig)[0], signal.SIGKILL)
+        log_to_output(rig)
+        # Only the directory's lock can show in time that the first masters are dead.
+        (rig.directory / "holdfast.cfg").write_text("lease = 300")
+        first, inside = start_container(rig, "until test -e go; do sleep 0.1; done")
+        restart = [*inside.split(), *COMMAND, "restart", rig.directory]
+        with subprocess.Popen(restart, env=rig.env, stderr=subprocess.PIPE, text=True) as early:
+            said = early.stderr.readline()
+            (rig.path / "go").touch()
+            early.communicate()
+        assert ("prepares its start" in said, early.returncode) == (True, 0)
+        assert rig.status()["supervisor"]["pid"] == 1
+        os.kill(first, signal.SIGKILL)
         rig.wait_gone()
         _, inside = start_container(rig)
-        assert "BuildMaster is running" in (rig.path / "output").read_text()
+        wait_for_container(rig, inside)
+        assert len({name.split(":")[0] for (name,) in rig.query("SELECT name FROM masters")}) == 2
         reconfig = f"{inside} buildbot reconfig --progress_timeout={HANG} {rig.directory}"
         assert succeeds(reconfig, rig.env)
         # The container may end before the command does.
         succeeds(f"{inside} buildbot stop --no-wait {rig.directory}", rig.env)
         rig.wait_gone()
         assert not os.path.lexists(rig.directory / "twistd.pid")
+
+
+def test_read_only_directory_needs_only_a_tmpfs(new_rig):
+    with new_rig() as rig:
+        log_to_output(rig)
+        rig.url = f"sqlite:///{(rig.directory / 'state.sqlite').rename(rig.path / 'db')}"
+        rig.configure("site['www']['logfileName'] = None")
+        (home := rig.directory / ".holdfast").mkdir()
+        mounts = "mount --bind -o ro master master; holdfast-buildbot start master 2>refusal"
+        _, inside = start_container(rig, f"{mounts}; mount -t tmpfs tmpfs {home}")
+        wait_for_container(rig, inside)
+        assert f"mount a tmpfs or another writable folder at {home}" in rig.log("../refusal")
+        assert rig.title() == "first"
+        assert "cannot keep its files" not in rig.log("../output")
 
 
 @pytest.mark.full
@@ -90,32 +131,63 @@ def test_container(new_rig):
         return succeeds(command, rig.env)
 
     with new_rig(config=CONFIG) as rig:
+        log_to_output(rig)
         (rig.directory / "own.py").write_text(FIRST)
-        _, inside = start_container(rig)
+        first, inside = start_container(rig)
+        assert deploy(FIRST)
         deploy_twice_in_a_build(rig, "in a container", deploy)
+        os.kill(first, signal.SIGKILL)
+        rig.wait_gone()
+        wait_for_container(rig, start_container(rig)[1])
+        assert rig.title() == "second"
+
+
+def install_unit(rig):
+    """Makes the link, and returns the unit's text."""
+    link, unit = blocks(rig, "Under systemd")
+    assert succeeds(link.replace(" buildbot ", f" {getpass.getuser()} "), rig.env)
+    return unit
+
+
+def values(unit, key):
+    """An empty value drops the earlier ones."""
+    return re.findall(rf"^{key}=(.+)", unit.rpartition(f"{key}=\n")[2], re.M)
+
+
+def variables(unit):
+    return {"PATH": os.defpath, **dict(one.split("=") for one in values(unit, "Environment"))}
+
+
+def boot(rig, unit):
+    """Cuts the power, and starts a unit."""
+    rig.kill_all()
+    assert all(succeeds(one, variables(unit)) for one in values(unit, "ExecStartPre"))
+    return rig.start_in_foreground(shlex.split(*values(unit, "ExecStart")), env=variables(unit))
 
 
 @pytest.mark.full
 def test_unit(new_rig):
+    """A release has a module, and a ``buildbot.tac`` that names the ``master.cfg`` for it."""
+
     def unit_of(code):
-        text = (
-            blocks(rig, "Under systemd")[0] + blocks(rig, "With a unit whose variables change")[0]
-        )
-        text = text.replace("releases/1", f"releases/{len(code)}")
-        unit = dict(re.findall(r"^(\w+)=(.*)", text, re.M))
-        name, folder = unit["Environment"].split("=")
-        Path(folder).mkdir(parents=True)
-        Path(folder, "own.py").write_text(code)
-        return unit, {"PATH": os.defpath, name: folder}
+        (folder := rig.path / f"releases/{len(code)}").mkdir(exist_ok=True)
+        (folder / f"own{len(code)}.py").write_text(code)
+        (folder / "master.cfg").write_text(config + CONFIG.replace("own", f"own{len(code)}"))
+        (folder / "buildbot.tac").write_text(tac.replace("master.cfg", f"{folder}/master.cfg"))
+        addition = blocks(rig, "With a unit whose variables change")[0]
+        return base + addition.replace("releases/1", f"releases/{len(code)}")
 
     def deploy(code):
-        unit, env = unit_of(code)
-        return succeeds(unit["ExecReload"], {**env, "MAINPID": str(main.pid)})
+        unit = unit_of(code)
+        env = {**variables(unit), "MAINPID": str(main.pid)}
+        return all(succeeds(one, env) for one in values(unit, "ExecReload"))
 
-    with new_rig(config=CONFIG) as rig:
-        unit, env = unit_of(FIRST)
-        main = rig.start_in_foreground(shlex.split(unit["ExecStart"]), env=env)
+    with new_rig() as rig:
+        base, tac, config = install_unit(rig), rig.log("buildbot.tac"), rig.log("master.cfg")
+        main = boot(rig, unit_of(FIRST))
         deploy_twice_in_a_build(rig, "with a unit", deploy)
+        boot(rig, unit_of(SECOND))
+        assert rig.title() == "second"
 
 
 @pytest.mark.full
@@ -127,11 +199,14 @@ def test_makefile(new_rig):
         own.mkdir()
         (own / "pyproject.toml").write_text("[project]\nname = 'own'\nversion = '1'")
         (own / "own.py").write_text(code)
-        return succeeds("make deploy", {**rig.env, "PYTHONPATH": ""}, cwd=repository)
+        return succeeds("make deploy >../made", {**rig.env, "PYTHONPATH": ""}, cwd=repository)
 
     with new_rig(config=CONFIG) as rig:
         repository = rig.path / "repository"
         requirement, makefile = blocks(rig, "With a Makefile or Salt")
+        unit = install_unit(rig)
+        (rig.directory / "secret").touch()
+        rig.configure(f"{CONFIG}; open(basedir + '/secret').close()")
         shutil.copytree(ROOT / "target/python/wheels", repository / "wheels")
         (wheel,) = repository.glob(
             requirement.strip().replace("VERSION", "*").replace("PLATFORM", "*linux*")
@@ -144,6 +219,33 @@ def test_makefile(new_rig):
         shutil.move(rig.directory / "master.cfg", repository / "master")
         assert deploy(FIRST)
         deploy_twice_in_a_build(rig, "with a Makefile", deploy)
+        assert "The masters' Python changes" in rig.log("../made")
+        for name in ("master.cfg", "holdfast.cfg"):
+            (repository / "master" / name).write_text(BROKEN)
+        assert not deploy(FIRST)
+        boot(rig, unit)
+        assert rig.title() == "second"
+
+
+@pytest.mark.full
+def test_supervisor_of_release_0_6(new_rig):
+    def deploy(code):
+        (rig.directory / "own.py").write_text(code)
+        said = rig.run("restart", code=int(code == BROKEN))
+        if code == BROKEN:
+            rig.run("status", "--strict", code=1)
+        return "Restarted" in said
+
+    with new_rig(config=CONFIG) as rig:
+        (rig.directory / "own.py").write_text(FIRST)
+        released = rig.use_release("0.6.0")
+        rig.run("start")
+        shutil.rmtree(released)
+        assert "already running" in rig.run("start", code=9)
+        deploy_twice_in_a_build(rig, "under the supervisor of 0.6.0", deploy)
+        rig.run("stop"), rig.run("start")
+        rig.use_release("0.6.0")
+        assert "already running" in rig.run("start", code=9)
 
 
 @pytest.mark.full
