@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 from holdfast.errors import Refused
 
 if TYPE_CHECKING:
-    from holdfast.changesources import Fence
-    from holdfast.lease import LeaseHolder
+    from holdfast.held_claim import HeldClaim
 
 
 class ClaimLost(Refused):
@@ -27,16 +26,16 @@ class ClaimLost(Refused):
 class Claim:
     """The ownership of one change source under one lease."""
 
-    def __init__(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
+    def __init__(self, source: str, held: HeldClaim) -> None:
         self.source = source
-        self.fence = fence
+        self.held = held
+        self.fence = held.fence
         """Sent with each write under the claim."""
-        self.lease = lease
-        self._is_revoked = False
+        self.lease = held.lease
 
     def is_live(self) -> bool:
         """Whether the claim is still valid."""
-        return not self._is_revoked and self.lease.is_live
+        return self.held.is_live
 
     def check(self) -> None:
         """Raises :class:`ClaimLost` unless the claim is still valid."""
@@ -44,5 +43,5 @@ class Claim:
             raise ClaimLost(self.source)
 
     def revoke(self) -> None:
-        """Ends the claim: it was released, or granted to another master."""
-        self._is_revoked = True
+        """Ends the claim at once, and releases it in the background."""
+        self.held.give_up()

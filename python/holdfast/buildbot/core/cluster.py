@@ -11,12 +11,13 @@ import json
 import os
 import socket
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
 from holdfast._engine.credential import namespace_of, path_of
+from holdfast._wire import calls, changesources_pb2
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core import tether
 from holdfast.buildbot.core.notes import note
@@ -29,21 +30,15 @@ from holdfast.lease import LeaseHolder, Loss
 from holdfast.masters import Masters
 from holdfast.state import State
 from holdfast.twisted import deferred_of
-from holdfast.watch import (
-    ChangeSourceChanged,
-    ChangeSourceFilter,
-    StateDeleted,
-    StateFilter,
-    StatePut,
-    Watch,
-)
+from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+    from collections.abc import Callable, Coroutine, Sequence
 
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.core.supervision import Supervision
+    from holdfast.held_claim import HeldClaim
     from holdfast.state import Value, Written
 
 T = TypeVar("T")
@@ -93,6 +88,8 @@ class Plugin:
     """The services that also run on a standby."""
     repeatable: frozenset[str | type] = frozenset()
     """The steps that the site has marked as repeatable."""
+    preferred: str | Literal[False] | None = None
+    """The master that should have the role, if each has its own database."""
     supervision: Supervision | None = None
     """Set if ``holdfast-buildbot`` has started the master."""
 
@@ -101,7 +98,7 @@ class Plugin:
         args, kwargs = adapter.services.arguments_of(self)
         given = {name: value for name, value in kwargs.items() if value is not None}
         # A change of these needs no new lease.
-        for name in ("everywhere", "repeatable", "resume", "silence"):
+        for name in ("everywhere", "repeatable", "resume", "silence", "preferred"):
             given.pop(name, None)
         if self.supervision is not None:
             given.setdefault("watchdog", self.supervision.watchdog_s)
@@ -112,18 +109,6 @@ class Plugin:
 def plugins_in(config: Any) -> list[Plugin]:
     """Returns the plug-in of a configuration, if it has one."""
     return [one for one in config.services.values() if isinstance(one, Plugin)]
-
-
-@dataclass(frozen=True)
-class SourceChange:
-    """A new owner of a change source, as of a revision."""
-
-    revision: int
-    source: str
-    master_id: int | None
-    """None if the change source is free."""
-    fence: Fence
-    """Its token is 0 if the change source is free."""
 
 
 class Cluster:
@@ -153,7 +138,6 @@ class Cluster:
         self._instance = _instance_in(os.path.join(master.basedir, own))
         self._context = self.client.context
         self._sources = ChangeSources(self._context)
-        self._sources_briefly = ChangeSources(self._context.at_most(BRIEF_S))
         self._state = State(self._context)
 
     def close(self) -> None:
@@ -170,12 +154,12 @@ class Cluster:
         # Only twins use the embedded node, and their supervisor tells them of each death.
         is_watched = self._settings.standby and not self._settings.is_embedded
         if is_watched and self._settings.lease > tether.GRACE_S:
-            return self._deferred(tether.open_lease(*asked))
-        return self._deferred(LeaseHolder.open(*asked, 0.0))
+            return self._deferred(tether.open_lease(*asked), LeaseHolder.give_up)
+        return self._deferred(LeaseHolder.open(*asked, 0.0), LeaseHolder.give_up)
 
-    def lost(self, lease: LeaseHolder) -> Deferred[Loss | None]:
-        """Fires with the reason when a lease is lost."""
-        return self._deferred(lease.lost(None))
+    def lost(self, held: LeaseHolder | HeldClaim) -> Deferred[Loss | None]:
+        """Fires with the reason when a lease or a claim is lost."""
+        return self._deferred(held.lost(None))
 
     def close_lease(self, lease: LeaseHolder) -> Deferred[int]:
         """Ends a lease, and all claims under it.
@@ -217,41 +201,34 @@ class Cluster:
         """Returns the cluster's id of a change source, which is created if necessary."""
         return self._deferred(self._sources.find_id(name))
 
-    async def await_claim(self, lease: LeaseHolder, source_id: int) -> Fence | None:
-        """Claims a change source. If it is already owned, queues the lease and returns None."""
-        sources = ChangeSources(lease.context)
-        asked = await self._deferred(sources.await_claim(lease.lease.id, source_id))
-        return asked if isinstance(asked, Fence) else None
+    def hold_claim(
+        self, lease: LeaseHolder, source_id: int, queued: Callable[[], None]
+    ) -> Deferred[HeldClaim]:
+        """Waits in the queue for a change source. Calls ``queued`` whenever told to wait."""
 
-    def stop_awaiting(self, lease: LeaseHolder, source_id: int) -> Deferred[bool]:
-        """Leaves the queue."""
-        sources = ChangeSources(lease.context.at_most(BRIEF_S))
-        return self._deferred(sources.stop_awaiting(lease.lease.id, source_id))
+        async def hold() -> HeldClaim:
+            # Nobody would poll a change source that an operator gives to this master by hand.
+            lease.claims.refuse_unasked()
+            tell = functools.partial(self.reactor.callFromThread, queued)
+            return await lease.guard(lease.claims.hold(source_id, tell))
 
-    def release(self, fence: Fence) -> Deferred[bool]:
-        """Releases a change source if it is still held under this fence."""
-        return self._deferred(self._sources_briefly.release(fence))
+        return self._deferred(hold(), lease.forgo)
 
-    async def source_changes(self, began: Callable[[], None]) -> AsyncIterator[SourceChange]:
-        """Yields changes of ownership from now on.
-
-        ``began`` is called when the watch is open, before the first change.
+    def release(self, held: HeldClaim) -> Deferred[None]:
+        """Ends a claim at once, and releases it.
 
         Raises:
-            HoldfastError: the watch has ended, so changes may be missed.
+            twisted.internet.defer.TimeoutError: no answer has arrived yet; the release goes on.
         """
-        opening = Watch.open(self._context, [ChangeSourceFilter()], None)
-        watch = await self._deferred(opening)
-        try:
-            began()
-            while True:
-                change = await self._deferred(watch.next())
-                event = change.event
-                if isinstance(event, ChangeSourceChanged):
-                    fence = Fence(event.id, event.token or 0)
-                    yield SourceChange(change.revision, event.name, event.master_id, fence)
-        finally:
-            watch.close()
+        return self._deferred(held.release()).addTimeout(BRIEF_S, steady(self.reactor))
+
+    async def queue_of(self, source_id: int) -> list[int]:
+        """Returns the leases that wait for a change source. Nodes of older releases name none."""
+        request = changesources_pb2.GetChangeSourceRequest(
+            namespace=self._context.namespace, changesource_id=source_id, with_line=True
+        )
+        reading = self._context.at_most(BRIEF_S).read(calls.GET_CHANGE_SOURCE, request)
+        return list((await self._deferred(reading)).line.lease_ids)
 
     def find_object_id(self, name: str, class_name: str) -> Deferred[int]:
         """Returns the cluster's id of an object, which is created if necessary."""
@@ -277,7 +254,9 @@ class Cluster:
         Raises:
             HoldfastError: the watch has ended. The method does not return otherwise.
         """
-        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
+        watch = await self._deferred(
+            Watch.open(self._context, [StateFilter(object_id)], None), Watch.close
+        )
         try:
             items = await self._deferred(self._state.list_state(object_id))
             listed = {item.name: item.mod_revision for item in items}
@@ -305,8 +284,10 @@ class Cluster:
         """Lists the keys of an object."""
         return [item.name for item in await self._deferred(self._state.list_state(object_id))]
 
-    def _deferred(self, operation: Coroutine[Any, Any, T]) -> Deferred[T]:
-        return deferred_of(task.start(operation))
+    def _deferred(
+        self, operation: Coroutine[Any, Any, T], undo: Callable[[T], object] | None = None
+    ) -> Deferred[T]:
+        return deferred_of(task.start(operation, undo), undo)
 
 
 @functools.cache

@@ -2,16 +2,13 @@
 
 The lease is opened under the master's name and renewed by a thread of the client library. When it
 is lost, all its claims are lost with it, and the master opens a new lease. Under a lease, the
-master queues for each change source that it wants, and the cluster notifies it when its turn comes.
-There is no polling.
+master queues for each change source that it wants. The client library reports each grant and loss.
 
 Invariants:
 
-- When a claim is lost, it is revoked before anything else happens.
+- A lost claim is dead before its owner is notified.
 - A claim that is no longer wanted is released at once.
 - When the cluster is replaced, the lease is lost, and the master starts over in the new cluster.
-- A watch event may be older than the response to a call, so it counts only if its revision is
-  higher than the token held.
 
 Everything runs on the reactor's thread and does not block.
 """
@@ -19,12 +16,13 @@ Everything runs on the reactor's thread and does not block.
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any, Callable, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.claim import Claim
 from holdfast.buildbot.core.cluster import RETRY_S
+from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.timers import steady
 from holdfast.errors import (
@@ -38,10 +36,8 @@ from holdfast.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
-    from holdfast.buildbot.core.cluster import Cluster, SourceChange
-    from holdfast.changesources import Fence
+    from holdfast.buildbot.core.cluster import Cluster
+    from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder, Loss
 
 REFUSED_S = 5.0
@@ -63,7 +59,8 @@ class _Wish:
 
     def __init__(self, source: str) -> None:
         self.source = source
-        self.source_id: int | None = None
+        self.waiting: defer.Deferred[None] | None = None
+        """Cancelling it leaves the queue."""
         self.claim: Claim | None = None
         self.answered: defer.Deferred[None] | None = None
         """Fires with the cluster's first answer, if a caller waits for it."""
@@ -88,8 +85,7 @@ class Ownership:
         self._owner = owner
         self._wishes: dict[str, _Wish] = {}
         self._lease: LeaseHolder | None = None
-        self._is_watching = False
-        self._running: list[defer.Deferred[None]] = []
+        self._running: defer.Deferred[None] | None = None
         self._first_answer: defer.Deferred[None] | None = defer.Deferred()
         self._held_by: str | None = None
         self._is_in_trouble = False
@@ -112,11 +108,8 @@ class Ownership:
         return self._may_hold is None and self.lease is None and is_unanswered
 
     def start(self) -> None:
-        """Starts watching the cluster. Holds a lease only after :meth:`resume`."""
-        for run in (self._hold, self._watch):
-            running = defer.Deferred.fromCoroutine(self._for_ever(run))
-            note_failure(running, "holding a lease and watching")
-            self._running.append(running)
+        """Starts the loop that holds a lease, from :meth:`resume` on."""
+        self._running = spawn(self._hold_for_ever(), "holding a lease")
 
     async def settled(self, seconds: float) -> None:
         """Waits up to ``seconds`` for the first response to a lease request."""
@@ -144,8 +137,8 @@ class Ownership:
     async def stop(self) -> None:
         """Releases everything. Call it after all change sources have stopped."""
         lease, self._lease = self._lease, None
-        for running in self._running:
-            running.cancel()
+        if self._running is not None:
+            self._running.cancel()
         self._wishes.clear()
         await self._end_lease(lease)
 
@@ -194,7 +187,7 @@ class Ownership:
         wish = self._wishes.get(source)
         if wish is None or (wish.claim is not None and not wish.claim.is_live()):
             wish = self._wishes[source] = _Wish(source)
-            if seconds > 0 and self.lease is not None and self._is_watching:
+            if seconds > 0 and self.lease is not None:
                 wish.answered = defer.Deferred()
                 answered = wish.answered
                 self._join(wish)
@@ -207,30 +200,28 @@ class Ownership:
     async def withdraw(self, source: str) -> None:
         """Releases a change source, or leaves its queue."""
         wish = self._wishes.pop(source, None)
-        lease = self.lease
-        if wish is not None and wish.claim is not None:
-            wish.claim.revoke()
-        if wish is None or wish.source_id is None or lease is None:
+        if wish is None:
+            return
+        if wish.claim is None:
+            if wish.waiting is not None and not self._is_leaving:
+                wish.waiting.cancel()
             return
         try:
-            if wish.claim is not None:
-                await self._cluster.release(wish.claim.fence)
-            elif not self._is_leaving:
-                await self._cluster.stop_awaiting(lease, wish.source_id)
-        except HoldfastError as error:
-            note(f"{source!r} is not released yet: {error}")
-            if wish.claim is not None:
-                self._give_back(source, wish.claim.fence, lease)
+            await self._cluster.release(wish.claim.held)
+        except LeaseLost:
+            pass  # It has already ended.
+        except (HoldfastError, defer.TimeoutError):
+            note(f"{source!r} is not released yet, retrying")
 
-    async def _for_ever(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Restarts a loop after an unexpected error."""
+    async def _hold_for_ever(self) -> None:
+        """Restarts the loop after an unexpected error."""
         while True:
             try:
-                await run()
+                await self._hold()
             except defer.CancelledError:
                 raise
             except Exception as error:
-                note_failure(defer.fail(error), "holding a lease and watching")
+                note_failure(defer.fail(error), "holding a lease")
             await task.deferLater(steady(self._cluster.reactor), REFUSED_S)
 
     async def _hold(self) -> None:
@@ -272,7 +263,7 @@ class Ownership:
             note(text)
 
     def _note_denial(self, error: AccessDenied) -> None:
-        """Logs each reason only once until the master has a lease and a watch again."""
+        """Logs each reason only once until the master has a lease again."""
         self._is_in_trouble = True
         if error.reason not in self._denials:
             self._denials.add(error.reason)
@@ -297,141 +288,71 @@ class Ownership:
         note(f"lease {lease.lease.id} as master {self._name!r}")
         introducing = defer.Deferred.fromCoroutine(self._cluster.introduce())
         note_failure(introducing, "telling who this is")
-        self._ready()
+        self._denials.clear()
+        for wish in list(self._wishes.values()):
+            if wish.claim is None:
+                self._join(wish)
+        self._answer_first()
 
     def _lost(self, lease: LeaseHolder, loss: Loss | None) -> None:
         if self._lease is lease:
             self._lease = None
         note(f"lease {lease.lease.id} is over: {loss.value if loss else 'unknown'}")
-        for wish in list(self._wishes.values()):
-            if wish.claim is None:
-                # The next lease may be in another cluster.
-                wish.source_id = None
-            elif wish.claim.lease is lease:
-                self._drop(wish)
-
-    def _drop(self, wish: _Wish) -> None:
-        """Ends a claim. Buildbot claims again when it has stopped the change source."""
-        if wish.claim is not None:
-            wish.claim.revoke()
-        if self._wishes.get(wish.source) is wish:
-            del self._wishes[wish.source]
-        note(f"{wish.source!r} is not owned by this master any more")
-        self._owner.lost(wish.source)
+        if lease.failure is not None and not isinstance(lease.failure, Refused):
+            self._note_trouble(f"the cluster cannot be reached, retrying: {lease.failure}")
 
     def _answer_first(self) -> None:
         first, self._first_answer = self._first_answer, None
         if first is not None:
             first.callback(None)
 
-    def _ready(self) -> None:
-        """Queues for all change sources, once the master has a lease and a watch."""
-        if self.lease is None or not self._is_watching:
-            return
-        self._answer_first()
-        self._denials.clear()
-        for wish in list(self._wishes.values()):
-            if wish.claim is None:
-                self._join(wish)
-
     def _join(self, wish: _Wish) -> None:
-        lease = self.lease
-        # Without a watch the master would not learn of the claim.
-        if lease is not None and self._is_watching:
-            joining = defer.Deferred.fromCoroutine(self._wait_in_queue(wish, lease))
-            note_failure(joining, f"waiting for {wish.source!r}")
+        if (lease := self.lease) is not None:
+            wish.waiting = spawn(self._own(wish, lease), f"waiting for {wish.source!r}")
 
-    async def _wait_in_queue(self, wish: _Wish, lease: LeaseHolder) -> None:
-        while self._wishes.get(wish.source) is wish and wish.claim is None and lease.is_live:
+    def _is_wanted(self, wish: _Wish) -> bool:
+        return self._wishes.get(wish.source) is wish
+
+    async def _own(self, wish: _Wish, lease: LeaseHolder) -> None:
+        """Reports one grant and its loss. Buildbot claims again when the source has stopped."""
+        held = await self._wait_in_queue(wish, lease)
+        if held is None:
+            return
+        if not self._is_wanted(wish):
+            held.give_up()
+            return
+        wish.claim = Claim(wish.source, held)
+        note(f"{wish.source!r} is owned by this master, fence {held.fence.token}")
+        if wish.answered is not None:
+            wish.answer()
+        else:
+            self._owner.granted(wish.source)
+        await self._cluster.lost(held)
+        if self._is_wanted(wish):
+            del self._wishes[wish.source]
+            note(f"{wish.source!r} is not owned by this master any more")
+            self._owner.lost(wish.source)
+
+    async def _wait_in_queue(self, wish: _Wish, lease: LeaseHolder) -> HeldClaim | None:
+        while self._is_wanted(wish) and lease.is_live:
             pause = RETRY_S
             try:
-                if wish.source_id is None:
-                    wish.source_id = await self._cluster.find_source_id(wish.source)
-                fence = await self._cluster.await_claim(lease, wish.source_id)
+                source_id = await self._cluster.find_source_id(wish.source)
+                held = await self._cluster.hold_claim(lease, source_id, wish.answer)
+                # It may have been lost while it waited for the reactor.
+                if held.is_live:
+                    return held
             except LeaseLost:
-                return
+                break
             except (NotFound, OtherCluster):
-                # The change source was removed, or its cluster has been replaced.
-                wish.source_id = None
+                pass  # The change source was removed, or its cluster has been replaced.
             except Refused as error:
                 note(f"no place in the queue for {wish.source!r}: {error}")
                 pause = REFUSED_S
             except HoldfastError as error:
                 note(f"not in the queue for {wish.source!r} yet, retrying: {error}")
-            else:
-                if fence is not None:
-                    self._owns(wish.source, fence, lease)
-                wish.answer()
-                return
             await task.deferLater(steady(self._cluster.reactor), pause)
-
-    def _owns(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
-        """Handles a change source that was granted to this lease."""
-        wish = self._wishes.get(source)
-        if wish is None:
-            self._give_back(source, fence, lease)
-            return
-        if wish.claim is not None and wish.claim.fence.token >= fence.token:
-            return
-        wish.source_id = fence.changesource_id
-        wish.claim = Claim(source, fence, lease)
-        note(f"{source!r} is owned by this master, fence {fence.token}")
-        if wish.answered is not None:
-            wish.answer()
-        else:
-            self._owner.granted(source)
-
-    def _give_back(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
-        """Releases a claim in the background. Retries until the claim ends or is wanted again."""
-
-        async def give_back() -> None:
-            while source not in self._wishes and self.lease is lease:
-                try:
-                    await self._cluster.release(fence)
-                except HoldfastError as error:
-                    pause = REFUSED_S if isinstance(error, Refused) else RETRY_S
-                    note(f"{source!r} is not released yet, retrying: {error}")
-                    await task.deferLater(steady(self._cluster.reactor), pause)
-                else:
-                    return
-
-        note_failure(defer.Deferred.fromCoroutine(give_back()), f"giving back {source!r}")
-
-    async def _watch(self) -> None:
-        """Watches change sources for as long as the plug-in runs."""
-        while True:
-            pause = RETRY_S
-            try:
-                async for event in self._cluster.source_changes(self._now_watching):
-                    self._seen(event)
-            except AccessDenied as error:
-                self._note_denial(error)
-                pause = REFUSED_S
-            except HoldfastError as error:
-                self._note_trouble(f"the watch has ended, opening another one: {error}")
-            finally:
-                self._is_watching = False
-            await task.deferLater(steady(self._cluster.reactor), pause)
-
-    def _now_watching(self) -> None:
-        self._is_watching = True
-        self._ready()
-
-    def _seen(self, change: SourceChange) -> None:
-        lease = self.lease
-        wish = self._wishes.get(change.source)
-        if wish is not None and wish.claim is not None:
-            # Ignore events that are older than the claim.
-            held = wish.claim.fence.token
-            if change.revision > held and change.fence.token != held:
-                self._drop(wish)
-        elif (
-            lease is not None
-            and change.master_id == lease.lease.master_id
-            # A claim that is newer than the lease belongs to the lease.
-            and change.fence.token > lease.lease.id
-        ):
-            self._owns(change.source, change.fence, lease)
+        return None
 
 
 async def _at_most(seconds: float, deferred: defer.Deferred[None], reactor: Any) -> None:

@@ -51,8 +51,10 @@ def wait_queued(master):
 ownership = layout._ownership
 if ownership.lease is None or len(ownership._wishes) < len(list(master.change_svc)):
     return False
-for wish in list(ownership._wishes.values()):
-    await ownership._wait_in_queue(wish, ownership.lease)
+for name in ownership._wishes.keys() - layout.owned():
+    queue = await layout._cluster.queue_of(await layout._cluster.find_source_id(name))
+    if ownership.lease.lease.id not in queue:
+        return False
 return True
 """
     wait_until(lambda: master.ask(LAYOUT + body) is True, lambda: master.log()[-4000:])
