@@ -99,9 +99,12 @@ class Peers:
     def is_lively(self, masterid: int) -> bool:
         """Whether a member has just beaten, or is a twin that lives."""
         peer = self.by_id.get(masterid)
-        if peer is not None and self._is_twin(peer):
+        # The end of an epoch changes the row too, but is no beat.
+        if peer is None or peer.seen.member.epoch is None:
+            return False
+        if self._is_twin(peer):
             return self.is_living_twin(peer.seen.member)
-        return peer is not None and not peer.is_excused and peer.still_s < DEAD_S
+        return not peer.is_excused and peer.still_s < DEAD_S
 
     def is_living_twin(self, member: Member) -> bool:
         """Whether this master's supervisor runs a member."""
