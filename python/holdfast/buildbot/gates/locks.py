@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot.locks import RealMasterLock
 from twisted.internet import defer
@@ -36,6 +36,8 @@ class Locks:
         self.has_turn = True
         """Whether this master may enter locks. Two masters take turns during a drain."""
         self.wants_turn = False
+        self.on_wish: Callable[[], None] = lambda: None
+        """Called when an entry lacks only the turn."""
         self._before_turn: dict[int, defer.Deferred[None]] = {}
         """The builds and steps that wait only for the turn, by their ``id``."""
         patches.wrap(master.botmaster, adapter.services.ADD, self._add)
@@ -91,7 +93,9 @@ class Locks:
         fits = is_free_here and self._fits(lock, access)
         if fits and (self.has_turn or not access.count):
             return True
-        self.wants_turn |= fits
+        if fits:
+            self.wants_turn = True
+            self.on_wish()
         if requester is None:
             self._refusing.add(lock)
             if is_free_here:

@@ -48,6 +48,7 @@ from holdfast.buildbot.shared.one import HoldfastOne
 from holdfast.buildbot.shared.reports.delivery import Reports
 from holdfast.buildbot.shared.reports.events import QUEUED, Events
 from holdfast.buildbot.shared.reports.missing import Absences
+from holdfast.buildbot.shared.reports.spares import Spares
 from holdfast.buildbot.shared.retries.orphans import ORPHANED, Orphans
 from holdfast.buildbot.shared.retries.resume import Resumption
 from holdfast.buildbot.shared.services import hooks, migration
@@ -56,6 +57,8 @@ from holdfast.buildbot.shared.services.holder import RELEASED, Holder
 from holdfast.buildbot.shared.services.registry import CHANGED, Registry
 from holdfast.buildbot.shared.services.scheduler import Scheduler, is_scheduling
 from holdfast.buildbot.shared.services.source import Source
+from holdfast.buildbot.shared.standby.drain import ASKED
+from holdfast.buildbot.shared.standby.renames import Renames
 from holdfast.buildbot.shared.standby.role import Role
 
 if TYPE_CHECKING:
@@ -250,7 +253,8 @@ class Shared:
         self._registry = Registry(
             master, books, known, self._peers.is_silent, self._peers.has_died_beside
         )
-        self._reports = Reports(master, self._membership, self._peers, self._registry)
+        spares = Spares(self._registry, self._is_alike)
+        self._reports = Reports(master, self._membership, self._peers, self._registry, spares)
         self._events = Events(master, self._registry, self._reports)
         self._absences = Absences(master, await Rows.named(master, "absences"))
         self._resumption = Resumption(
@@ -288,6 +292,7 @@ class Shared:
                 self._claims,
                 rows,
                 remains,
+                Renames(master, self._registry, self._claims, ledgers),
                 self._supervision,
             )
             self._loops.append(self._role.loop)
@@ -300,6 +305,13 @@ class Shared:
         sweepers = (self._claims, self._skipped, self._registry, self._backlog, self._reports)
         for loop in (self._feeding, *(one.loop for one in sweepers)):
             loop.is_needless = Stillness(self._master.db.pool.engine, AWAKE_S).lasts
+
+    def _is_alike(self, masterid: int) -> bool:
+        """Whether another master differs only by a deploy: a twin, or a partner during a drain."""
+        peer = self._peers.by_id.get(masterid)
+        if peer is None or self._role is None or not peer.seen.member.has_standby:
+            return False
+        return self._role.sees_drain or self._peers.is_living_twin(peer.seen.member)
 
     def _new_link(self) -> Link:
         return Link(self._master, self._settings, self._site, self._membership.epoch, self._senders)
@@ -348,7 +360,8 @@ class Shared:
         ):
             await self._master.mq.startConsuming(callback, filter_)
         if self._role is not None:
-            await self._master.mq.startConsuming(self._role.loop.wake, RELEASED)
+            for filter_ in (RELEASED, ASKED):
+                await self._master.mq.startConsuming(self._role.loop.wake, filter_)
 
     async def _withdraw(self) -> None:
         await self._claims.hand_back()

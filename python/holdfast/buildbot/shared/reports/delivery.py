@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
     from holdfast.buildbot.shared.database.members import Membership
     from holdfast.buildbot.shared.failover.peers import Peers
+    from holdfast.buildbot.shared.reports.spares import Spares
     from holdfast.buildbot.shared.services.registry import Registry
 
 IN_FLIGHT_MAX = 50
@@ -62,8 +63,14 @@ class Reports:
     """Feeds this master's reporters."""
 
     def __init__(
-        self, master: BuildMaster, membership: Membership, peers: Peers, registry: Registry
+        self,
+        master: BuildMaster,
+        membership: Membership,
+        peers: Peers,
+        registry: Registry,
+        spares: Spares,
     ) -> None:
+        self.spares = spares
         self._master = master
         self._membership = membership
         self._peers = peers
@@ -183,7 +190,7 @@ class Reports:
                 for objectid, filter_ in self._registry.reporters
             ):
                 await self._swap(row, None)
-            elif holder == me:
+            elif holder == me and not self.spares.has(row.objectid, row.name):
                 await self._swap(row, batches.encode({**report, "master": None}))
             return
         is_free = holder not in members or self._peers.is_silent(holder)
@@ -252,12 +259,17 @@ class Reports:
                     await defer.maybeDeferred(callback, key, message)
             except Exception as error:
                 note_error(error, f"reporting {key}, which is not repeated")
-            rows = Rows(self._master.db, row.objectid)
-            await self._master.db.pool.do_with_transaction(rows.delete, row.name)
+            objectids = {row.objectid, *self.spares.sent(row.objectid, row.name)}
+            await self._master.db.pool.do_with_transaction(self._delete, objectids, row.name)
+            self.spares.forget(row.name)
         finally:
             self._in_flight[row.objectid].discard(row.name)
             if self._is_behind:
                 self.loop.wake()
+
+    def _delete(self, conn: sa.Connection, objectids: set[int], name: str) -> None:
+        for objectid in sorted(objectids):
+            Rows(self._master.db, objectid).delete(conn, name)
 
     async def _swap(self, row: _Row, text: str | None) -> bool:
         rows = Rows(self._master.db, row.objectid)

@@ -118,14 +118,15 @@ class Events:
             return {}
         stored, is_whole = _storable(key, message)
         name = f"{time.time_ns():016x}-{next(self._numbers):08x}-{secrets.token_hex(4)}"
+        # The producer reports if it can, because its reporter is configured for its builders.
+        own = {one for one in objectids if self._reports.can_report(one, key, message)}
+        held = own | self._reports.spares.choose(name, own, objectids - own)
         texts = {}
         for objectid in objectids:
-            # The producer reports if it can, because its reporter is configured for its builders.
-            is_mine = self._reports.can_report(objectid, key, message)
-            if is_mine and not is_whole:
+            if objectid in own and not is_whole:
                 self._reports.keep(objectid, name, message)
             report = {
-                "master": self._master.masterid if is_mine else None,
+                "master": self._master.masterid if objectid in held else None,
                 "key": key,
                 "message": stored,
             }

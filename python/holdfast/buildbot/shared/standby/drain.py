@@ -20,6 +20,7 @@ from buildbot.schedulers.triggerable import Triggerable
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
 from holdfast.buildbot.shared.standby import needs
@@ -36,7 +37,11 @@ TURN_S = 20.0
 """How long a master keeps the turn for requests that it is still looking at, in seconds."""
 ENTRY_S = 30.0
 """How long it keeps the turn for builds that have started and are about to enter, in seconds."""
+BUSY_S = 5.0
+"""How long rounds stay frequent after a share has changed, in seconds."""
 BUILDS_SHOWN_MAX = 20
+ASKED = ("holdfast", "turn", "asked")
+"""The message announcing that the heir has asked for the turn."""
 
 
 class Drain:
@@ -57,6 +62,18 @@ class Drain:
         self._since = 0
         self.needed: frozenset[int] = frozenset()
         """The requests that the draining master's builds wait for."""
+        self._clock = steady(master.reactor)
+        self._shares: tuple[Share | None, Share | None] = (None, None)
+        self._changed_at = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether there is a drain, and a build may be waiting for its next round."""
+        drain, heir = self._shares
+        is_turning = self._locks.wants_turn or (heir is not None and heir.turn is not None)
+        return drain is not None and (
+            is_turning or self._clock.seconds() < self._changed_at + BUSY_S
+        )
 
     async def begin(self) -> None:
         """Frees the role. This master must have stopped starting instances."""
@@ -65,6 +82,8 @@ class Drain:
 
     def follow(self, view: View) -> None:
         """Tells the locks and machines what others hold, and who has the turn."""
+        if (view.drain, view.heir) != self._shares:
+            self._shares, self._changed_at = (view.drain, view.heir), self._clock.seconds()
         other, has_turn = view.drain, True
         if view.drain is None:
             self._asked = None
@@ -111,6 +130,8 @@ class Drain:
             *needs.lock_names(self._master),
         )
         await self._publish(HEIR, share, view.heir)
+        if share.turn is not None and share != view.heir:
+            self._master.mq.produce(ASKED, {})
 
     def status(self) -> dict[str, Any]:
         """Returns what this master's drain waits for, for operators."""

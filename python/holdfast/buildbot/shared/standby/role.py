@@ -23,7 +23,7 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.supervision import Standing, Supervision
-from holdfast.buildbot.gates import latent, status, web
+from holdfast.buildbot.gates import status, web
 from holdfast.buildbot.gates.builds import Builds, Rules, running_builds
 from holdfast.buildbot.gates.footprints import Footprints
 from holdfast.buildbot.gates.leftovers import Leftovers
@@ -41,6 +41,7 @@ from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.standby import configuration
 from holdfast.buildbot.shared.standby.drain import Drain
 from holdfast.buildbot.shared.standby.events import ServiceEvents
+from holdfast.buildbot.shared.standby.logins import Logins
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.scope import Call
     from holdfast.buildbot.shared.failover.peers import Peers
     from holdfast.buildbot.shared.services.claims import Claims
+    from holdfast.buildbot.shared.standby.renames import Renames
 
 PERIOD_S = 1.0
 BUSY_PERIOD_S = 0.25
@@ -81,6 +83,7 @@ class Role:
         claims: Claims,
         rows: RoleRows,
         remains: Remains,
+        renames: Renames,
         supervision: Supervision | None,
     ) -> None:
         self._supervision = supervision
@@ -90,6 +93,8 @@ class Role:
         self._claims = claims
         self._rows = rows
         self._remains = remains
+        self._renames = renames
+        self._logins = Logins(master)
         self._state = State.STANDBY
         self._view = View()
         self._sole_at = -math.inf
@@ -115,7 +120,8 @@ class Role:
             lambda: master.db.pool.do(remains.leftovers),
             self._workers.leaving,
         )
-        self._drain = Drain(master, rows, self._workers, self._builds, Locks(master, patches))
+        locks = Locks(master, patches)
+        self._drain = Drain(master, rows, self._workers, self._builds, locks)
         write = master.db.pool.do_with_transaction
         self._footprints = Footprints(
             master, patches, functools.partial(write, remains.store, master.masterid)
@@ -133,11 +139,17 @@ class Role:
         patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
         claims.rest()
         self.loop = Loop(master.reactor, "checking who is active", self._round, BUSY_PERIOD_S)
+        locks.on_wish = self._hurry
 
     @property
     def stands_by(self) -> bool:
         """Whether this master neither has the role nor drains."""
         return self._state is State.STANDBY
+
+    @property
+    def sees_drain(self) -> bool:
+        """Whether this master or another one drains."""
+        return self._view.drain is not None
 
     def gated_reporters(self, config: Any) -> list[str]:
         """Returns the names of the reporters that run only on the active master."""
@@ -183,6 +195,7 @@ class Role:
     def _warnings(self) -> list[str]:
         view, is_active = self._view, self._state is State.ACTIVE
         held = status.held(self._master, view.leftovers.values(), view.drain) if is_active else []
+        held += self._logins.warnings()
         unusable = self._unusable.warnings()
         return [*self._reconfiguration.warnings(), *unusable, *self._builds.warnings, *held]
 
@@ -214,7 +227,12 @@ class Role:
             self.loop.wake()
         await self._footprints.write()
         await self._configuration.follow(self._view)
+        await self._renames.follow(self._view)
         self.loop.period = PERIOD_S if self._is_quiet else BUSY_PERIOD_S
+
+    def _hurry(self) -> None:
+        if self.loop.period != BUSY_PERIOD_S:
+            self.loop.wake()
 
     async def _change_state(self) -> None:
         """No round waits for a reconfiguration, which may never end."""
@@ -243,7 +261,7 @@ class Role:
 
     @property
     def _is_quiet(self) -> bool:
-        return self._view.active is not None and not (self._view.drain or self._view.leftovers)
+        return self._view.active is not None and not (self._drain.is_busy or self._view.leftovers)
 
     @property
     def _has_claim(self) -> bool:
@@ -279,14 +297,16 @@ class Role:
         has_others = sum(one.has_standby for one in view.members.values()) > 1
         return not (is_back and has_others and time.monotonic() < self._configured_at + RETURN_S)
 
+    @property
+    def _is_hand_over_due(self) -> bool:
+        return self._state is State.ACTIVE and self._is_leaving and self._has_heir
+
     def _should_drain(self) -> bool:
-        if not (self._state is State.ACTIVE and self._is_leaving and self._has_heir):
-            return False
-        # An instance that is starting would log in at the heir.
-        workers = (build.workerforbuilder.worker for build in running_builds(self._master))
-        return self._is_stopping or not any(map(latent.needs_login, workers))
+        return self._is_hand_over_due and (self._is_stopping or self._logins.is_over)
 
     async def _promote(self) -> None:
+        # An error costs a second build at most, and must not leave the role free.
+        await spawn(self._renames.take_over(), "taking over from renamed schedulers")
         if not self._should_promote():
             return
         if not self._has_claim:
@@ -323,6 +343,7 @@ class Role:
         self._ports.close()
         self._workers.close()
         if not self._is_stopping:
+            await self._renames.hand_over(self._view)
             self._claims.rest()
         await self._events.drain()
         if is_forced:
@@ -341,6 +362,7 @@ class Role:
 
     async def _as_draining(self) -> None:
         master = self._master
+        self._logins.give_up()
         await self._drain.as_draining(self._view)
         has_work = running_builds(master) or self._workers.kept() or self._workers.machines()
         if not (self._is_leaving or has_work):
@@ -365,6 +387,7 @@ class Role:
         is_free = not (self._is_leaving or self._master.reconfig_active)
         is_ready = self._state is State.STANDBY and is_free
         self._membership.set_ready(is_ready)
+        self._logins.follow(is_due=self._is_hand_over_due)
         self._builds.update(self._rules())
         if self._supervision is not None and self._configured_at < math.inf:
             self._supervision.follow(self._standing(is_ready))
@@ -403,7 +426,7 @@ class Role:
         return Rules(
             is_open=True,
             only_children=self._is_leaving and not (self._has_ready_peer or self._is_standing_in),
-            starts_instances=not (self._is_leaving and self._has_heir),
+            starts_instances=self._logins.lets_instances_start,
             leftovers=leftovers,
             is_shared=drain is not None,
             foreign_workers=drain.workers if drain else (),

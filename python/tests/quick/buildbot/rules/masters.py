@@ -36,6 +36,7 @@ from holdfast.buildbot.shared.messages.mq import HoldfastMQ
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.standby import configuration, role
+from holdfast.buildbot.shared.standby.renames import Renames
 
 TICK_S = 0.25
 
@@ -99,6 +100,9 @@ class Supervisor:
     def has_ended(self, epoch):
         return epoch in self.ended
 
+    def has_same_lock(self, _epoch):
+        return False
+
     def follow(self, standing):
         self.standing = standing
 
@@ -131,8 +135,9 @@ class Master(BuildMaster):
         self.peers = Peers(has_standby=True, supervision=supervisor)
         self.claims = Claims(self, claims)
         self.role_rows = RoleRows(db, roles, self.rows, masterid, me.epoch)
+        renames = Renames(self, SimpleNamespace(by_master=world.configured), self.claims, ledgers)
         self.role = role.Role(
-            self, me, self.peers, self.claims, self.role_rows, remains, supervisor
+            self, me, self.peers, self.claims, self.role_rows, remains, renames, supervisor
         )
 
     def open(self, services):
@@ -193,6 +198,8 @@ class World:
     def __init__(self, path, monkeypatch):
         self.path, self.chance, self.running, self._count = path, random.Random(0), [], 0
         self.clock = task.Clock()
+        self.configured = {}
+        """Stands in for the registry's rows."""
         self.checks = [self._has_one_active_at_most]
         self.sql = self._connect(isolation_level=None)
         self._engines = {}
