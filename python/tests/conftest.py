@@ -53,6 +53,7 @@ LONGEST_FIRST = [
     "system/guides/test_guides",
     "system/wheel/test_old_name",
     "system/buildbot/comparison/test_pair",
+    "system/buildbot/checkpoints/test_faults",
     "system/buildbot/shared/test_resume",
     "system/buildbot/standby/test_failover",
     "system/buildbot/standby/test_drain",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any, Callable, ClassVar
+from typing import TYPE_CHECKING, Any, Callable, ClassVar, Literal
 
 from buildbot import config
 from buildbot.process.buildstep import BuildStep
@@ -27,6 +27,7 @@ from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.core.stopping import keep_states_in_order
 from holdfast.buildbot.separate.layout import Separate
+from holdfast.buildbot.separate.standby.settings import check_change, choose, conflicts
 from holdfast.buildbot.shared import pitfalls
 
 if TYPE_CHECKING:
@@ -58,7 +59,8 @@ class Holdfast(BuildbotService, Plugin):
             in seconds: 0.5 to 86,400.
         watchdog: the master ends its lease when its reactor has not responded for this many
             seconds; with a database for each master, also when that has not. 0: never.
-            ``holdfast-buildbot`` kills the master instead, and its default is 1,800.
+            ``holdfast-buildbot`` kills the master instead, and its default is 1,800. That is
+            also the default of a standby that has its own database.
         poll_limit: a change source moves to another master when a poll has run for this many
             seconds; allow for a first clone. None: it stays, and is reported after 600 seconds.
         database: ``'separate'`` if each master has its own database; the masters then share their
@@ -75,8 +77,12 @@ class Holdfast(BuildbotService, Plugin):
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
             ``'KIND:NAME'``.
         standby: of the masters with this setting, one is active, and the others wait to take over.
-            It needs a shared database. It is the only argument that needs a restart to change.
+            A change needs a restart. With ``database='separate'``, each master needs SQLite, the
+            unfinished work moves through the cluster, and a reconfiguration can change only
+            ``everywhere``, ``preferred`` and ``silence``.
         everywhere: the names of the services that also run on a standby.
+        preferred: with ``standby=True`` and a database for each master, the name of the master that
+            gets the role back when no build runs. None: the site's first master. False: no master.
     """
 
     name = "Holdfast"
@@ -101,6 +107,7 @@ class Holdfast(BuildbotService, Plugin):
         silence: Sequence[str] = (),
         standby: bool = False,
         everywhere: Sequence[str] = (),
+        preferred: str | Literal[False] | None = None,
     ) -> None:
         """Checks the arguments without connecting."""
         super().checkConfig()
@@ -120,7 +127,8 @@ class Holdfast(BuildbotService, Plugin):
         if poll_limit is not None and not _is_within(poll_limit, 0.001, 1e9):
             config.error(f"Holdfast: poll_limit must be None or seconds above 0, is {poll_limit!r}")
         _check_layout(database, build_grace)
-        _check_standby(database, standby)
+        _check_standby(database, standby, preferred)
+        self.preferred = preferred
         self.is_shared = database == "shared"
         self.resumed_builders = _listed("resume", resume)
         self.repeatable = _listed("repeatable", repeatable, "names or step classes", _names_steps)
@@ -142,14 +150,19 @@ class Holdfast(BuildbotService, Plugin):
             return
         if self.is_shared:
             pitfalls.warn(site, filename, self._silenced, has_standby=self.settings().standby)
-        elif self.resumed_builders:
-            config.error("Holdfast: resume needs database='shared'")
+            return
+        if self.resumed_builders:
+            config.error("Holdfast: resume needs database='shared'; remove it, or share a database")
+        for conflict in conflicts(site) if self.settings().standby else ():
+            config.error(f"Holdfast: {conflict}")
 
     def check_sources(self, sources: Sequence[Any]) -> None:
         """Checks the change sources of a configuration, and Buildbot itself."""
         versions.warn_if_untested()
         use = Use.SHARED if self.is_shared else Use.SEPARATE
-        lack = guards.complaint(use | Use.STANDBY if self.settings().standby else use, sources)
+        if self.settings().standby:
+            use |= Use.STANDBY if self.is_shared else Use.STANDBY | Use.SHARED | Use.CHECKPOINTS
+        lack = guards.complaint(use, sources)
         if lack is not None:
             config.error(f"Holdfast: {lack}")
         for source in sources:
@@ -174,6 +187,7 @@ class Holdfast(BuildbotService, Plugin):
             and self.layout is not None
             and (
                 (self.is_shared and sibling.is_shared)
+                or (isinstance(self.layout, Separate) and self.layout.has_role)
                 or ComparableMixin.isEquivalent(sibling, self)
             )
         )
@@ -211,8 +225,15 @@ class Holdfast(BuildbotService, Plugin):
             await shared.start()
             self.layout = shared
         else:
-            self.layout = Separate(master, self.settings())
+            self.layout = await choose(master, self.settings())
+            self._patches.wrap(master.config_loader, adapter.master.LOAD, self._load)
             await self.layout.start()
+
+    def _load(self, load: Callable[[], Any]) -> Any:
+        """An error here ends a reconfiguration before its first change."""
+        new_config = load()
+        check_change(self.settings(), new_config, has_role=self._separate().has_role)
+        return new_config
 
     def _separate(self) -> Separate:
         if not isinstance(self.layout, Separate):
@@ -290,11 +311,13 @@ def _names_steps(entry: Any) -> bool:
     return isinstance(entry, str) or (isinstance(entry, type) and issubclass(entry, BuildStep))
 
 
-def _check_standby(database: Any, standby: Any) -> None:
+def _check_standby(database: Any, standby: Any, preferred: Any) -> None:
     if not isinstance(standby, bool):
         config.error(f"Holdfast: standby must be True or False, is {standby!r}")
-    elif standby and database == "separate":
-        config.error("Holdfast: standby=True needs database='shared'")
+    elif preferred is not None and database == "shared":
+        config.error("Holdfast: preferred is for standby=True with a database for each master")
+    elif preferred is not False:
+        _check_name("preferred", preferred)
 
 
 def _shown(database: Any) -> str:

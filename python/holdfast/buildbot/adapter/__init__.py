@@ -13,6 +13,7 @@ The adapter has no rules of the plug-in, and imports nothing from it.
 from holdfast.buildbot.adapter import (
     activity,
     builds,
+    checkpoints,
     connection,
     database,
     distributor,
@@ -31,6 +32,7 @@ from holdfast.buildbot.adapter import (
 __all__ = [
     "activity",
     "builds",
+    "checkpoints",
     "connection",
     "database",
     "distributor",

@@ -1,0 +1,117 @@
+"""The active master's checkpoint in the cluster.
+
+A checkpoint is a dictionary. A record has all of it (a *base*), or its difference from the record
+that it follows. Records are numbered, and written under the fence of the role.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Unreadable, pack
+from holdfast.errors import LimitReached
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.separate.standby.shelf import Shelf
+    from holdfast.changesources import Fence
+
+Checkpoint = dict[str, Any]
+"""Its entries are named ``KIND`` or ``KIND/NAME``, and are never changed in place."""
+
+RECORDS_MAX = 200
+"""The longest chain that an heir should have to read."""
+
+
+def part(checkpoint: Checkpoint, kind: str) -> dict[str, Any]:
+    """Returns the entries of one kind, by their names."""
+    start = f"{kind}/"
+    return {key[len(start) :]: one for key, one in checkpoint.items() if key.startswith(start)}
+
+
+class Journal:
+    """Reads once, and then writes. Only :meth:`prove` may overlap other calls."""
+
+    def __init__(self, shelf: Shelf) -> None:
+        self._shelf = shelf
+        self._number = self._proofs = 0
+        self._chain: dict[str, list[str]] = {}
+        """The keys of the last base and of the records after it, by record."""
+        self._garbage: list[str] = []
+        self._written: Checkpoint | None = None
+        """None if the next record must be a base."""
+        self._spare_bytes = 0
+        """How much may be added before the differences outweigh their base."""
+
+    async def read(self) -> Checkpoint:
+        """Returns the last checkpoint, which is empty at a new site.
+
+        Raises:
+            Unreadable: a later write replaces all that is there.
+        """
+        records = await self._shelf.records()
+        self._number = max((int(one.name, 16) for one in records), default=0)
+        self._garbage = [key for one in records for key in one.pieces]
+        whole = {one.name: one for one in records if one.is_whole}
+        name, contents = max(whole, default=None), []
+        found: Checkpoint = {}
+        try:
+            while name is not None:
+                record = whole.pop(name)
+                contents.append(record.content())
+                self._chain[name], name = list(record.pieces), contents[-1]["follows"]
+            for content in reversed(contents):
+                found.update(content["put"])
+                for key in content["gone"]:
+                    del found[key]
+        except (KeyError, TypeError, ValueError) as error:
+            raise Unreadable(f"a record is missing or damaged: {error!r}") from error
+        self._garbage = [k for one in records if one.name not in self._chain for k in one.pieces]
+        return found
+
+    async def write(self, checkpoint: Checkpoint, fence: Fence) -> None:
+        """Stores a checkpoint, or raises the client's error."""
+        before = self._written
+        if before is None or len(self._chain) >= RECORDS_MAX or self._spare_bytes < 0:
+            try:
+                return await self._append(None, checkpoint, fence)
+            except LimitReached:
+                # A difference may still fit, and let the site work its queue off.
+                if before is None:
+                    raise
+        return await self._append(before, checkpoint, fence)
+
+    async def sweep(self, fence: Fence) -> None:
+        """Removes the records before the last base, and the pieces of failed ones."""
+        await self._shelf.delete(self._garbage, fence)
+        self._garbage = []
+
+    async def prove(self, fence: Fence) -> None:
+        """Returns only if the cluster takes a write under the fence."""
+        self._proofs += 1
+        await self._shelf.put({"step": b"[%d,%d]" % (fence.token, self._proofs)}, fence)
+
+    async def _append(self, before: Checkpoint | None, now: Checkpoint, fence: Fence) -> None:
+        await self.sweep(fence)
+        self._number += 1
+        name, old = f"{self._number:012x}", before or {}
+        put = {key: one for key, one in now.items() if _differs(old.get(key), one)}
+        follows = None if before is None else max(self._chain)
+        pieces = pack(name, {"follows": follows, "put": put, "gone": list(old.keys() - now.keys())})
+        written, self._written, self._garbage = self._written, None, list(pieces)
+        try:
+            await self._shelf.put(pieces, fence)
+        except LimitReached:
+            self._written = written
+            raise
+        self._written, self._garbage, size = now, [], sum(map(len, pieces.values()))
+        if before is None:
+            self._garbage = [key for keys in self._chain.values() for key in keys]
+            self._chain, self._spare_bytes = {}, max(size, PIECE_BYTES)
+        else:
+            self._spare_bytes -= size
+        self._chain[name] = list(pieces)
+
+
+def _differs(old: Any, new: Any) -> bool:
+    """Most entries are the same object in both checkpoints."""
+    return old is not new and bool(old != new)

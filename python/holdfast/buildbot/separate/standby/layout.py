@@ -1,0 +1,133 @@
+"""Adds the role to the separate layout, whose change sources then run on the active master."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet import threads
+
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import running
+from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
+from holdfast.buildbot.gates.digests import digests_of, whole_of
+from holdfast.buildbot.separate.layout import Separate
+from holdfast.buildbot.separate.standby.duties import Duties
+from holdfast.buildbot.separate.standby.role import State
+from holdfast.buildbot.separate.standby.tenure import ROLE
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.adapter.gate import Call
+    from holdfast.buildbot.core.claim import Claim
+
+
+class WithStandby(Separate):
+    """The plug-in's work on a master that has its own database, and a role."""
+
+    _duties: Duties | None = None
+    _whole: str | None = None
+
+    @property
+    def has_role(self) -> bool:
+        """See :attr:`Separate.has_role`."""
+        return self._duties is None or self._duties.role.state is not State.OFF
+
+    @property
+    def has_cleaned_up(self) -> bool:
+        """Whether the requests of this database's former masters are settled."""
+        return bool(self._replacing.called)
+
+    def owned(self) -> set[str]:
+        """See :meth:`Separate.owned`."""
+        return super().owned() - {ROLE}
+
+    def granted(self, source: str) -> None:
+        """See :class:`.ownership.Owner`."""
+        super().granted(source)
+        self._wake()
+
+    def lost(self, source: str) -> None:
+        """See :class:`.ownership.Owner`."""
+        super().lost(source)
+        self._wake()
+
+    def start_sources(self) -> None:
+        """Lets the change sources claim, and poll at once."""
+        for guard in self._guards.values():
+            guard.push()
+            guard.claim_later(0)
+
+    def stop_sources(self) -> None:
+        """Gives up the change sources, which then wait for :meth:`start_sources`."""
+        for name, guard in list(self._guards.items()):
+            self._give_up(name)
+            guard.step_down()
+
+    def prefer_own_state(self, claim: Claim) -> None:
+        """Lets the pollers go on from this database, in a cluster that has an older state."""
+        self._state.prefer_copies(claim.fence.token)
+
+    async def stop(self) -> None:
+        """See :meth:`Separate.stop`."""
+        if self._duties is not None:
+            self._duties.remove()
+        await super().stop()
+
+    async def _take_over(self) -> None:
+        if self._duties is None:
+            # Never undone, because only a restart changes the setting.
+            master, patches = self.master, Patches()
+            # Below the marks, so that a change is in a checkpoint before it is marked.
+            self._duties = Duties(self, patches, self._settings, self._cluster, self._ownership)
+            patches.wrap(master, adapter.master.STOP, self._stop_master)
+            patches.wrap(master, adapter.master.APPLY, self._configure)
+            self._whole = await spawn(self._digest(master.config), "digesting the configuration")
+        await super()._take_over()
+
+    def _may_claim(self) -> bool:
+        return self._duties is not None and self._duties.role.is_active
+
+    def _status(self) -> dict[str, object]:
+        if not self.has_role:
+            return super()._status()
+        master, duties = self.master, self._duties
+        status: dict[str, object] = {
+            "layout": "separate",
+            "standby": True,
+            "schedulers": needing_owners(x for x in running(master.scheduler_manager) if x.active),
+            "change_sources": sorted(self.owned())[:NAMES_MAX],
+            "configured": {
+                "schedulers": needing_owners(master.config.schedulers.values()),
+                "change_sources": needing_owners(master.config.change_sources),
+            },
+        }
+        if duties is None:
+            return status
+        role = duties.role
+        status.update(held=duties.warnings(), takeover=duties.takeover)
+        if role.site is not None and not role.is_stopping:
+            status["role"] = "active" if role.is_active else "standby"
+            status["workers"] = sum(one.conn is not None for one in master.workers)
+            # The digests may cover tokens, so the site's id salts them.
+            status["configuration"] = self._whole and whole_of({role.site.site: self._whole})
+        return status
+
+    def _wake(self) -> None:
+        if self._duties is not None:
+            self._duties.loop.wake()
+
+    async def _digest(self, site: Any) -> str | None:
+        place = (self.master.basedir, self.master.hostname)
+        return whole_of(await threads.deferToThread(digests_of, site, "", *place))
+
+    async def _configure(self, apply: Call, new_config: Any) -> None:
+        # An error leaves the digest unknown, and does not stop the configuration.
+        whole = await spawn(self._digest(new_config), "digesting the configuration")
+        await apply(new_config)
+        self._whole = whole
+
+    async def _stop_master(self, stop: Call) -> Any:
+        if self._duties is not None and self.has_role and not self._duties.role.is_stopping:
+            await spawn(self._duties.stop(), "handing the role over")
+        return await stop()

@@ -1,0 +1,156 @@
+"""A master's own database: what it records about its site, and how Buildbot's writes are followed.
+
+The *seal* shows that a master has run without ``standby=True``. It has the highest ids and the last
+heartbeat, and each transaction that raises one of them renews it.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
+
+import sqlalchemy as sa
+
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import is_outage
+from holdfast.buildbot.separate.standby.shelf import CLASS, text_of
+from holdfast.buildbot.separate.standby.succession import Membership, Own
+from holdfast.buildbot.separate.standby.tables import IDS, Tables
+
+if TYPE_CHECKING:
+    from buildbot.db.pool import DBThreadPool
+
+T = TypeVar("T")
+
+COPY = "checkpoint"
+"""The key of a checkpoint that the cluster has not taken."""
+_OBJECT = {"name": "site", "class_name": CLASS}
+_UNREAD = frozenset(
+    {"steps", "logs", "logchunks", "build_properties", "build_data", "test_results", "masters"}
+)
+"""Busy tables whose writes do not call for a checkpoint."""
+
+
+def get(tables: Tables, key: str) -> Any:
+    """Returns one of the plug-in's values, or None."""
+    query = """select value_json from objects o join object_state s on objectid = o.id
+        where o.name = ? and class_name = ? and s.name = ?"""
+    return json.loads(tables.value(query, *_OBJECT.values(), key) or "null")
+
+
+def put(tables: Tables, key: str, value: Any) -> None:
+    """Stores one of those values."""
+    row = {"objectid": tables.find("objects", _OBJECT), "name": key, "value_json": text_of(value)}
+    tables.put("object_state", row)
+
+
+def own(tables: Tables, name: str) -> Own:
+    """Describes the database of the master with this name."""
+    schema = tables.value("select version_num from alembic_version")
+    return Own(name, _membership(tables), schema, max(tables.tops().values()))
+
+
+def record(tables: Tables, membership: Membership) -> None:
+    """Stores the membership. Call it also in each transaction that has added rows with ids."""
+    put(tables, "membership", asdict(membership))
+    put(tables, "seal", _seal(tables))
+
+
+def leave(tables: Tables) -> None:
+    """Ends the membership."""
+    put(tables, COPY, None)
+    record(tables, Membership(former=_membership(tables).site))
+
+
+def is_member(tables: Tables) -> bool:
+    """Whether the database belongs to a site. It leaves if its seal is broken."""
+    if _membership(tables).site is None:
+        return False
+    sealed = get(tables, "seal")
+    # Lower values mean nothing: upgrade-master resets the heartbeats, and sites delete old rows.
+    if all(value <= sealed[key] for key, value in _seal(tables).items()):
+        return True
+    note("this database has left its site, because a master has used it without standby=True")
+    leave(tables)
+    return False
+
+
+def _membership(tables: Tables) -> Membership:
+    return Membership(**get(tables, "membership") or {})
+
+
+def _seal(tables: Tables) -> dict[str, int]:
+    return {**tables.tops(), "beat": tables.value("select max(last_active) from masters") or 0}
+
+
+class Local:
+    """Runs transactions on the database's only thread, and listens to those of Buildbot."""
+
+    def __init__(self, pool: DBThreadPool) -> None:
+        self._pool = pool
+        self.writes = 0
+        """Rises with each statement that may change a checkpoint."""
+        self.floor = 0
+        """The lowest id for a new row."""
+        self.numbers: dict[int, int] = {}
+        """The highest build number that an earlier master may have used, by builder."""
+        self._has_failed = False
+
+    def listen(self) -> None:
+        """Follows Buildbot's statements for the life of the process."""
+        sa.event.listen(self._pool.engine, "before_execute", self._before, retval=True)
+        sa.event.listen(self._pool.engine, "after_execute", self._after)
+        sa.event.listen(self._pool.engine, "handle_error", self._failed)
+
+    async def run(self, work: Callable[..., T], *args: Any) -> T:
+        """Calls a function with :class:`Tables`, in one transaction. Raises SQLite's errors."""
+
+        def transaction(conn: Any) -> T:
+            tables = _tables(conn)
+            if self._has_failed:
+                # A database that can only be read has lost work, which no checkpoint may confirm.
+                with tables.db:
+                    put(tables, "probe", secrets.token_hex(16 << 10))
+                self._has_failed = False
+            with tables.db:
+                return work(tables, *args)
+
+        result: T = await self._pool.do(transaction)
+        return result
+
+    def _before(self, conn: Any, statement: Any, rows: Any, row: Any, _options: Any) -> Any:
+        table = _written_by(statement)
+        if table is not None and table not in _UNREAD:
+            self.writes += 1
+        if table in IDS and statement.is_insert and not rows:
+            # SQLite counts on from the highest id.
+            if self.floor and _tables(conn).tops()[table] < self.floor:
+                row = {IDS[table]: self.floor, **row}
+            if table == "builds" and row.get("builderid") in self.numbers:
+                row = {**row, "number": max(row["number"], self.numbers[row["builderid"]] + 1)}
+        return statement, rows, row
+
+    def _after(
+        self, conn: Any, statement: Any, _rows: Any, _row: Any, _options: Any, result: Any
+    ) -> None:
+        table = _written_by(statement)
+        if (table in IDS and statement.is_insert) or (table == "masters" and result.rowcount):
+            put(_tables(conn), "seal", _seal(_tables(conn)))
+
+    def _failed(self, context: Any) -> None:
+        if is_outage(context.sqlalchemy_exception):
+            self._has_failed = True
+            self.writes += 1
+
+
+def _tables(conn: Any) -> Tables:
+    return Tables(conn.connection.driver_connection)
+
+
+def _written_by(statement: Any) -> str | None:
+    """Returns a table's name; it is empty for a site's own SQL text, and None for a query."""
+    if getattr(statement, "is_dml", False):
+        return str(statement.table.name)
+    return None if getattr(statement, "is_select", False) else ""

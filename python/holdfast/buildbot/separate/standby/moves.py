@@ -1,0 +1,61 @@
+"""The transactions with which a database joins a site, or takes its work."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.separate.standby import adopting, local
+from holdfast.buildbot.separate.standby.succession import Head, Membership, Own, continued, founded
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.separate.standby.journal import Checkpoint
+    from holdfast.buildbot.separate.standby.tables import Tables
+
+
+def join(tables: Tables, head: Head, checkpoint: Checkpoint, own: Own) -> None:
+    """Cancels the work that has moved. The last active master keeps its rows until that happens."""
+    if head.master != own.name:
+        _newer_copy(tables, head)
+        adopting.drop(tables)
+    adopting.number_builders(tables, checkpoint)
+    local.record(tables, Membership(head.site, master=own.name))
+
+
+def take(
+    tables: Tables, last: Head | None, checkpoint: Checkpoint, own: Own, masterid: int
+) -> tuple[Head, Checkpoint]:
+    """Returns the head of a new tenure, and the checkpoint that it starts from.
+
+    Without the last head, it founds a site on the database's own work.
+    """
+    if last is None:
+        if stuck := adopting.keep(tables, masterid):
+            note(f"old buildsets that would never have ended are cancelled: {stuck:,}")
+        head = founded(own)
+        local.record(tables, replace(own.membership, founding=head.site))
+        return head, {}
+    checkpoint = _newer_copy(tables, last) or checkpoint
+    if last.schema == own.schema:
+        adopting.adopt(tables, checkpoint, masterid)
+    else:
+        # upgrade-master has converted the rows from which the checkpoint was read.
+        adopting.keep(tables, masterid)
+        checkpoint = {key: one for key, one in checkpoint.items() if not key.startswith("set/")}
+    local.record(tables, Membership(last.site, master=own.name))
+    return continued(last, own), checkpoint
+
+
+def _newer_copy(tables: Tables, last: Head) -> Checkpoint | None:
+    """Returns the database's own checkpoint if that continues the cluster's, or else deletes it."""
+    copy: Checkpoint | None = local.get(tables, local.COPY)
+    if copy is None:
+        return None
+    head = Head.of(copy)
+    if head.tenure == last.tenure and head.count > last.count:
+        return copy
+    for one in copy["unconfirmed"] if head.tenure != last.tenure else ():
+        note(f"{one} is dropped, because {last.master} took over before the cluster confirmed it")
+    local.put(tables, local.COPY, None)
+    return None

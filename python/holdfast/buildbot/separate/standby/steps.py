@@ -1,0 +1,170 @@
+"""Lets builds take numbers, run steps and report only while this master has the role."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.process.build import Build
+from buildbot.process.buildstep import BuildStep, BuildStepCancelled
+from buildbot.process.results import CANCELLED, RETRY
+from buildbot.reporters.base import ReporterBase
+from buildbot.schedulers.triggerable import Triggerable
+from buildbot.steps.master import MasterShellCommand
+from twisted.internet import defer, task
+
+from holdfast.buildbot import adapter
+from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.core.outage import PAUSE_S, Withheld
+from holdfast.buildbot.core.stopping import stop_at_once
+from holdfast.buildbot.core.timers import steady
+from holdfast.buildbot.gates.builds import running_builds
+from holdfast.buildbot.gates.footprints import Footprints
+from holdfast.buildbot.separate.standby.interrupted import ON_MASTER
+from holdfast.buildbot.separate.standby.journal import part
+from holdfast.buildbot.separate.standby.role import State
+from holdfast.buildbot.separate.standby.tenure import Tenure
+from holdfast.errors import HoldfastError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.adapter.gate import Call
+    from holdfast.buildbot.adapter.patches import Patches
+    from holdfast.buildbot.separate.standby.journal import Checkpoint
+    from holdfast.buildbot.separate.standby.local import Local
+    from holdfast.buildbot.separate.standby.role import Role
+
+
+class Steps:
+    """The running builds of one master. They all end before it takes the role again."""
+
+    def __init__(self, master: BuildMaster, patches: Patches, role: Role, database: Local) -> None:
+        self._master, self._role, self._database = master, role, database
+        self._starting: Counter[str] = Counter()
+        """How many builds are about to take a number, by the id of their builder."""
+        self._reporting = defer.DeferredLock()
+        self._footprints = Footprints(master, patches, lambda *_: self._insist(Tenure.checkpoint))
+        patches.wrap(master.data.updates, adapter.checkpoints.ADD_BUILD, self._add_build)
+        patches.wrap(Build, adapter.builds.START_STEP, self._next_step)
+        patches.wrap(BuildStep, adapter.checkpoints.BEFORE_RUN, self._before_run)
+        patches.wrap(ReporterBase, adapter.checkpoints.REPORT, self._report)
+
+    def entries(self) -> Checkpoint:
+        """Returns what a checkpoint says about the builds, beyond their rows."""
+        numbers = {str(id_): number for id_, number in self._database.numbers.items()}
+        return {"running": self._running(), "starting": dict(self._starting), "numbers": numbers}
+
+    def inherit(self, checkpoint: Checkpoint) -> None:
+        """Skips the build numbers that a master may have used after its last checkpoint."""
+        numbers = {}
+        for one in part(checkpoint, "builder").values():
+            last = max(one["number"], checkpoint["numbers"].get(str(one["id"]), 0))
+            last += checkpoint["starting"].get(str(one["id"]), 0)
+            if last > one["number"]:
+                numbers[one["id"]] = last
+        self._database.numbers = numbers
+
+    async def interrupt(self, why: str, is_starting: Callable[[], bool]) -> None:
+        """Stops all builds, and returns when they have ended."""
+        master, stopped = self._master, set()
+        while running_builds(master) or is_starting():
+            for build in running_builds(master):
+                if build not in stopped:
+                    stopped.add(build)
+                    is_awaited = any(map(adapter.distributor.is_awaited, build.requests))
+                    stop_at_once(build, why, CANCELLED if is_awaited else RETRY)
+                adapter.builds.abort_ping(build)
+            # An interrupted Trigger goes on waiting, also for a child that has lost its worker.
+            for one in master.scheduler_manager:
+                for bsid in (
+                    adapter.schedulers.awaited_by(one) if isinstance(one, Triggerable) else ()
+                ):
+                    adapter.schedulers.consumer_of(one)(None, {"bsid": bsid, "results": CANCELLED})
+            await task.deferLater(steady(master.reactor), 0.05)
+
+    def _running(self) -> dict[str, Any]:
+        running = {name: asdict(one) for name, one in self._footprints.current().items()}
+        for build in running_builds(self._master):
+            if one := running.get(f"build/{build.buildid}"):
+                one["builder"] = build.builder.name
+                if isinstance(build.currentStep, MasterShellCommand):
+                    one["worker"] = ON_MASTER
+        return running
+
+    @property
+    def _is_replaced(self) -> bool:
+        return self._role.state is State.STANDBY
+
+    async def _pause(self, is_void: Callable[[], bool]) -> None:
+        role = self._role
+        await wait_until(
+            self._master.reactor, lambda: role.is_active or self._is_replaced or is_void()
+        )
+
+    async def _insist(
+        self, write: Callable[[Tenure], Awaitable[None]], is_void: Callable[[], bool] = bool
+    ) -> bool:
+        """Repeats a write until it succeeds. Returns False if its work must not go on."""
+        role = self._role
+        while True:
+            await self._pause(is_void)
+            if role.tenure is None or not role.is_active:
+                return role.state is State.OFF
+            try:
+                await write(role.tenure)
+                if role.is_active:
+                    return True
+            except (HoldfastError, sqlite3.Error):
+                # The role's own round meets the same error, and reports it.
+                if is_void():
+                    return False
+                await task.deferLater(steady(self._master.reactor), PAUSE_S)
+
+    async def _add_build(self, add: Call, builderid: int, *args: Any, **kwargs: Any) -> Any:
+        starting = Counter({str(builderid): 1})
+        self._starting += starting
+        try:
+            if not await self._insist(Tenure.checkpoint):
+                raise Withheld("this master is no longer active")
+            buildid, number = await add(builderid, *args, **kwargs)
+        finally:
+            self._starting -= starting
+        if number <= self._database.numbers.get(builderid, 0):
+            number = (await self._master.db.builds.getBuild(buildid)).number
+        return buildid, number
+
+    async def _next_step(self, start: Call, build: Any) -> Any:
+        if build.master is self._master:
+            await self._pause(lambda: build.stopped or not build.steps)
+            if self._is_replaced and build.steps:
+                # Not even the steps with alwaysRun.
+                build.steps, build.results = [], RETRY
+        return await start(build)
+
+    async def _before_run(self, prepare: Call, step: Any) -> Any:
+        async def prove(tenure: Tenure) -> None:
+            name = f"build/{step.build.buildid}"
+            if tenure.written["running"].get(name) != self._running().get(name):
+                await tenure.checkpoint()
+            await tenure.prove()
+
+        prepared = await prepare(step)
+        if step.master is self._master:
+            was_stopped = step.stopped
+            if not await self._insist(prove, lambda: step.stopped) or step.stopped > was_stopped:
+                raise BuildStepCancelled
+        return prepared
+
+    async def _report(self, report: Call, reporter: Any, key: Any, msg: Any) -> Any:
+        """A master that may have been replaced must not overwrite the status of its heir."""
+        if reporter.master is self._master:
+            async with self._reporting:
+                await self._pause(lambda: self._role.state is State.CHANGING)
+            if self._is_replaced:
+                return None
+        return await report(reporter, key, msg)

@@ -1,0 +1,132 @@
+"""The journal and the inbox on a real node: a record counts whole, or not at all."""
+
+from __future__ import annotations
+
+import json
+import random
+import secrets
+
+import pytest
+
+from holdfast.buildbot.separate.standby import inbox, journal, shelf
+from holdfast.buildbot.separate.standby.inbox import Inbox
+from holdfast.buildbot.separate.standby.journal import Journal
+from holdfast.buildbot.separate.standby.shelf import Shelf, Unreadable, pack
+from holdfast.changesources import Fence
+from holdfast.errors import HoldfastError, LimitReached, Refused
+from tests.support.cluster import NO_ELECTIONS, run_cluster
+
+from ..connectors.databases import Reactor
+
+wait = Reactor.wait
+
+
+class Failing(Shelf):
+    """Raises ``error`` after so many pieces."""
+
+    pieces, error = None, HoldfastError("no answer")
+
+    async def put(self, values, fence):
+        await super().put(dict(list(values.items())[: self.pieces]), fence)
+        if self.pieces is not None:
+            raise self.error
+
+
+@pytest.fixture
+def stored(client):
+    Reactor.start()
+    return Failing(client.context, "records")
+
+
+def read(stored):
+    return wait(Journal(stored).read)
+
+
+def test_reader_sees_a_whole_checkpoint_after_any_failure(stored, monkeypatch):
+    monkeypatch.setattr(shelf, "PIECE_BYTES", 100)
+    monkeypatch.setattr(journal, "RECORDS_MAX", 4)
+    chance, writer, now, confirmed = random.Random(0), Journal(stored), {}, {}
+    for _ in range(60):
+        now = {key: one for key, one in now.items() if chance.random() < 0.9}
+        now[str(chance.randrange(6))] = chance.randbytes(40).hex()
+        stored.pieces = chance.choice([None] * 9 + [0, 1, 99])
+        try:
+            wait(writer.write, now, None)
+            confirmed = now
+        except HoldfastError:
+            pass
+        assert read(stored) in (confirmed, now)
+        assert len(wait(stored.records)) <= 4 + 1
+        if chance.random() < 0.1:
+            writer = Journal(stored)
+            now = confirmed = wait(writer.read)
+    assert all(json.loads(x) for one in wait(stored.records) for x in one.pieces.values())
+
+
+def test_large_changes_pass_through_a_small_quota():
+    Reactor.start()
+    small = {**NO_ELECTIONS, "HOLDFAST_QUOTA_BYTES": "16MiB"}
+    with run_cluster(1, small) as cluster, cluster.client() as client:
+        stored = Shelf(client.context, "journal")
+        writer, text = Journal(stored), secrets.token_urlsafe(1_500_000)
+        for nth in range(10):
+            wait(writer.write, {str(nth - 1): text, str(nth): text}, None)
+        with pytest.raises(LimitReached):
+            wait(writer.write, dict.fromkeys("abcdefghi", text), None)
+        wait(writer.write, {"last": text}, None)
+        assert list(read(stored)) == ["last"]
+
+
+def test_every_write_carries_the_fence(stored, client):
+    stale, writer = Fence(client.changesources.find_id("role"), 1), Journal(stored)
+    for call, *arguments in ([writer.write, {"a": 1}], [writer.sweep], [writer.prove]):
+        with pytest.raises(Refused) as refused:
+            wait(call, *arguments, stale)
+        assert refused.value.reason == "STALE_FENCE"
+
+
+@pytest.mark.parametrize(
+    ("pieces", "why"),
+    [
+        ({"1-0000-0001": b'"damage"'}, "is damaged"),
+        (pack("1", {"format": 2}), "needs a later release"),
+        (pack("2", {"follows": "1", "put": {}, "gone": []}), "is missing"),
+        (pack("2", {"follows": "2", "put": {}, "gone": []}), "is missing"),
+    ],
+)
+def test_unreadable_journal_is_never_taken_for_an_empty_one(stored, pieces, why):
+    wait(stored.put, pieces, None)
+    writer = Journal(stored)
+    with pytest.raises(Unreadable, match=why):
+        wait(writer.read)
+    wait(writer.write, {"a": 1}, None)
+    assert read(stored) == {"a": 1}
+
+
+def test_size_of_a_record_is_limited_on_both_sides(monkeypatch):
+    larger = pack("1", {"a": "xx"})
+    monkeypatch.setattr(shelf, "RECORD_BYTES_MAX", len('{"format":1,"a":"x"}'))
+    assert shelf.Record("1", 1, 0, pack("1", {"a": "x"})).content()["a"] == "x"
+    with pytest.raises(LimitReached, match="has 21 bytes; the limit is 20"):
+        pack("1", {"a": "xx"})
+    with pytest.raises(Unreadable):
+        shelf.Record("1", 1, 0, larger).content()
+
+
+def test_inbox_gives_whole_pushes_of_its_own_cluster_in_order(stored, monkeypatch):
+    monkeypatch.setattr(shelf, "PIECE_BYTES", 30)
+    now = 0
+    own, old = (Inbox(stored, address, lambda: now) for address in ("new", "restored"))
+    wait(old.post, [{"revision": "old"}])
+    pushes = [[{"revision": nth}] for nth in range(5)]
+    for one in pushes:
+        wait(own.post, one)
+    wait(stored.put, pack("f", {"format": 2}), None)
+    stored.pieces = 1
+    with pytest.raises(HoldfastError):
+        wait(own.post, [{"revision": "cut off"}])
+    assert [one.changes for one in wait(own.pushes)] == [[], *pushes]
+    for now, left in ((2 * inbox.POST_S, 2), (2 * inbox.POST_S + 1, 1)):  # noqa: B007
+        wait(own.remove, wait(own.pushes), None)
+        assert len(wait(stored.records)) == left
+    assert "needs a later release" in own.warnings[0]

@@ -1,0 +1,1 @@
+"""B10: masters with ``standby=True`` and a database each."""
