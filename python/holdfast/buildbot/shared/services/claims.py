@@ -69,14 +69,21 @@ class Claims:
         def keep(service: Any) -> Holder | None:
             holder = holder_of(service) if isinstance(service, ClusteredBuildbotService) else None
             if holder is not None:
-                holder.is_resting = self._is_resting
+                holder.is_resting, holder.adopt_again = self._is_resting, adopt_again
                 self._holders.append(holder)
             return holder
 
-        def add_service(add: Callable[[Any], Any], service: Any) -> Any:
+        def adopt(service: Any) -> None:
             holder = keep(service)
             if holder is not None:
                 holder.adopt()
+
+        def adopt_again(service: Any) -> None:
+            if not any(one.service is service for one in self.holders(Holder)):
+                adopt(service)
+
+        def add_service(add: Callable[[Any], Any], service: Any) -> Any:
+            adopt(service)
             return add(service)
 
         patches.wrap(manager, adapter.services.ADD, add_service)

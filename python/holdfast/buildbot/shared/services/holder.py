@@ -71,7 +71,10 @@ class Holder:
         """Whether the service has stopped, or was handed back."""
         self.is_heir = False
         """Whether the current tenure began later than the start of the service."""
+        self.adopt_again: Callable[[Any], None] = lambda _service: None
+        """Gets the service if it starts again after its stop."""
         self._changing = defer.DeferredLock()
+        self._is_reconfiguring = False
 
     def adopt(self) -> None:
         """Takes charge of a service that is not active."""
@@ -170,17 +173,29 @@ class Holder:
         # A scheduler that is reconfigured during its activation would subscribe twice.
         async with self._changing:
             await rest(self.service)
+            self._is_reconfiguring = True
             try:
                 await reconfigure(sibling)
             finally:
+                self._is_reconfiguring = False
                 if not self.is_resting:
                     wake(self.service)
 
     async def _stop(self, stop: Callable[[], Any]) -> None:
+        manager = self.service.parent
+        if self._is_reconfiguring and manager.running and any(x is self.service for x in manager):
+            # Its own reconfiguration has the lock, and waits for this stop.
+            self._changing = defer.DeferredLock()
         # As in Buildbot, an error here does not keep the service from stopping.
         await spawn(self.hand_over(), f"deactivating {self.service.name!r}")
         self._let_go()
+        self.patches.wrap(self.service, adapter.activity.START_AGAIN, self._start_again)
         await stop()
+
+    def _start_again(self, start: Callable[[], Any]) -> Any:
+        self.patches.undo()
+        self.adopt_again(self.service)
+        return start()
 
     def _let_go(self) -> None:
         self.is_gone = True

@@ -76,6 +76,8 @@ class ServiceEvents:
         """Stops the services. The heir must hear of that before it finds the role free."""
         self._stop_holding()
         self._is_open = False
+        # The other consumers may belong to something that goes on running here.
+        self._owners = {x: its for x, its in self._owners.items() if self._services.moves(its)}
         closed = {"master": self._master.masterid, "workers": self._presence.connected()}
         self._master.mq.produce(CLOSED, closed)
         await self._services.drain()
@@ -101,10 +103,7 @@ class ServiceEvents:
             self._stop_holding()
         elif key[:1] != ("holdfast",):
             self._take(key, data)
-        if self._is_open:
-            return [one for one in consumers if one not in self._owners]
-        # A consumer without a known service may belong to one that still runs.
-        return [one for one in consumers if self._owners.get(one) is None]
+        return [one for one in consumers if one not in self._owners]
 
     def _inherit(self, workers: list[Any]) -> None:
         if not self._is_open:
