@@ -30,7 +30,7 @@ SUPERVISOR = (sys.executable, ROOT / "python/data/scripts/holdfast-buildbot")
 STEP_S = 90
 """The limit of each step, in seconds. It only ends a hang."""
 SUCCESS, SKIPPED, RETRY = 0, 3, 5
-PORTS = ("pb", "www")
+PORTS = ("pb", "www", "spare")
 
 MASTER_CFG = """\
 from buildbot.plugins import schedulers, steps, util, worker
@@ -99,6 +99,16 @@ class Processes:
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.terminate)
 
+    def kill(self, name: str) -> None:
+        """Ends a server with SIGKILL."""
+        process = self._running.pop(name)
+        process.kill()
+        process.wait()
+
+    def run_at_end(self, command: Command) -> None:
+        """Runs a program after the servers that start from now on have ended."""
+        self._cleanup.callback(self.run, command)
+
     def log(self, name: str) -> str:
         """Returns a server's output, and the log in its directory if it has one."""
         paths = (self.path / name / "twistd.log", self.path / f"{name}.log")
@@ -154,12 +164,17 @@ class Site:
         env = self.processes.env
         env.update(PYTHONPATH=f"{ROOT}/python", PATH=f"{self.path}:{env.get('PATH', os.defpath)}")
 
+    def create_master(self, name: str, more: str = "", **ports: int) -> Path:
+        """Creates a stock master's directory, with more lines in its ``master.cfg``."""
+        home = self.path / name
+        self.processes.run([TOOLS / "buildbot", "create-master", home])
+        values = {**self.ports, **ports, "hold": str(self.hold), "password": self._password}
+        (home / "master.cfg").write_text(MASTER_CFG.format(**values) + more)
+        return home
+
     def start_master(self) -> None:
         """Creates a stock master, and starts it with a standby."""
-        home = self.path / "master"
-        self.processes.run([TOOLS / "buildbot", "create-master", home])
-        values = {**self.ports, "hold": str(self.hold), "password": self._password}
-        (home / "master.cfg").write_text(MASTER_CFG.format(**values))
+        home = self.create_master("master")
         (home / "holdfast.cfg").write_text("resume = ['tests']\n")
         self.processes.start("master", [*SUPERVISOR, "start", "--nodaemon", home])
 
@@ -227,16 +242,12 @@ class Site:
             return answer.read()
 
 
-def main(binary: str) -> int:
-    """Runs the demo; returns the exit code."""
+def main(binary: str, show: Callable[[Site], None], guide: str) -> int:
+    """Runs a demo; returns the exit code."""
     began = time.monotonic()
     try:
         with contextlib.ExitStack() as cleanup:
-            site = Site(binary, cleanup)
-            set_up(site)
-            say(f"Ready in {time.monotonic() - began:.1f} s.\n")
-            restart(site)
-            fail_over(site)
+            show(Site(binary, cleanup))
     except Interrupted as interrupted:
         print("demo-buildbot: interrupted; everything is stopped and removed", file=sys.stderr)
         return 128 + int(interrupted.args[0])
@@ -244,16 +255,20 @@ def main(binary: str) -> int:
         print(f"demo-buildbot: {error}", file=sys.stderr)
         return 1
     say(f"Done in {time.monotonic() - began:.1f} s. Everything is stopped and removed.")
-    say("To set this up for your site, read docs/guides/buildbot-one-machine.md.")
+    say(f"To set this up for your site, read docs/guides/{guide}.")
     return 0
 
 
-def set_up(site: Site) -> None:
-    """Starts everything."""
+def supervised(site: Site) -> None:
+    """Shows ``holdfast-buildbot``."""
+    began = time.monotonic()
     say("A stock master on SQLite, with resume = ['tests'] in holdfast.cfg, and one worker.")
     site.start_master()
     site.wait_for_standby()
     site.start_worker()
+    say(f"Ready in {time.monotonic() - began:.1f} s.\n")
+    restart(site)
+    fail_over(site)
 
 
 def restart(site: Site) -> None:
@@ -302,4 +317,4 @@ def say(text: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    sys.exit(main(sys.argv[1], supervised, "buildbot-one-machine.md"))
