@@ -2,7 +2,7 @@
 //!
 //! Connecting is a separate step before a request is handed over, so a failure to connect means that the request was
 //! never sent. Concurrent callers share one connection attempt. A broken connection is discarded, and the next call
-//! opens a new one.
+//! opens a new one. So is a connection whose tokio runtime has ended.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -12,6 +12,7 @@ use std::{fmt, io};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use holdfast_proto::tls::Untrusted;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -61,6 +62,8 @@ pub(crate) struct Endpoint {
 #[derive(Default)]
 struct State {
     slot: Slot,
+    /// Closed when the runtime ends that began the latest connection, and that runs its tasks.
+    runtime: Option<oneshot::Sender<()>>,
     generation: u64,
     failures: u32,
     /// Whether the last handshake showed that the node does not match the credential.
@@ -120,10 +123,16 @@ impl Endpoint {
     pub(crate) async fn connection(&self) -> Result<Connection, Answer> {
         let connecting = {
             let mut state = locked(&self.state);
+            if state.runtime.as_ref().is_some_and(oneshot::Sender::is_closed) {
+                state.slot = Slot::Idle;
+            }
             match &state.slot {
                 Slot::Connected(connection) => return Ok(connection.clone()),
                 Slot::Connecting(connecting) => connecting.clone(),
                 Slot::Idle => {
+                    let (runtime, witness) = oneshot::channel();
+                    tokio::spawn(witness);
+                    state.runtime = Some(runtime);
                     state.generation += 1;
                     state.connecting = None;
                     let connecting = self.connect(state.generation);
@@ -169,7 +178,9 @@ impl Endpoint {
             let channel = tokio::time::timeout(timeout, channel).await.map_err(late)??;
             Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
         };
-        connection.boxed().shared()
+        // In a task, because a caller on another runtime would panic on the timer of a runtime that has ended.
+        let ended = |error| Err(Arc::new(io::Error::other(error)));
+        tokio::spawn(connection).map(move |joined| joined.unwrap_or_else(ended)).boxed().shared()
     }
 
     /// Records when connecting began and ended. If several calls report this for one connection, the first wins.

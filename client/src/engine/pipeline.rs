@@ -89,9 +89,7 @@ impl Pipeline {
         }
         let answer = self.stream(cluster).put(method, timeout, message.encode_to_vec())?;
         // The stream's task answers every call before it ends, unless the runtime shuts down.
-        let dropped =
-            |_| Some(Err(Status::unknown("the runtime of the stream of calls has ended")));
-        answer.await.unwrap_or_else(dropped)
+        answer.await.unwrap_or_else(|_| Some(Err(runtime_ended())))
     }
 
     /// Returns the stream for this cluster, opening it if needed.
@@ -109,7 +107,7 @@ impl Pipeline {
             Arc::downgrade(&self.shared),
             self.shared.channel.clone(),
             meant_for(cluster, Messages(calls)),
-            Arc::clone(&stream.unanswered),
+            Answering(Arc::clone(&stream.unanswered)),
         ));
         *present = Some(stream.clone());
         stream
@@ -156,19 +154,35 @@ impl Stream for Messages {
     }
 }
 
+/// Ends a stream and its calls if the runtime drops the stream's task. Callers on other runtimes then try again.
+struct Answering(Arc<Mutex<Unanswered>>);
+
+impl Drop for Answering {
+    fn drop(&mut self) {
+        let mut unanswered = locked(&self.0);
+        unanswered.ended.get_or_insert_with(runtime_ended);
+        unanswered.calls.clear();
+    }
+}
+
+fn runtime_ended() -> Status {
+    Status::unknown("the runtime of the stream of calls has ended")
+}
+
 /// Receives a stream's answers until it ends.
 async fn run(
     shared: Weak<Shared>,
     channel: Channel,
     calls: tonic::Request<Messages>,
-    unanswered: Arc<Mutex<Unanswered>>,
+    answering: Answering,
 ) {
+    let Answering(unanswered) = &answering;
     let end = match stub!(pipeline_client::PipelineClient, channel).exchange(calls).await {
-        Ok(answers) => take_in(answers.into_inner(), &unanswered).await,
+        Ok(answers) => take_in(answers.into_inner(), unanswered).await,
         Err(status) => status,
     };
     let calls = {
-        let mut unanswered = locked(&unanswered);
+        let mut unanswered = locked(unanswered);
         unanswered.ended = Some(end.clone());
         std::mem::take(&mut unanswered.calls)
     };
