@@ -16,7 +16,7 @@
 //! A [`Client`] starts with some endpoints and learns the others. The client finds the leader from the answers of the
 //! nodes, and avoids nodes that are down or hang. Writes go through a *session*, so that each write is applied at most
 //! once, even if it was sent several times. A master owns change sources while its *lease* is live; [`LeaseHolder`]
-//! keeps a lease alive and reports its loss in time.
+//! keeps a lease alive and reports its loss in time, and a [`HeldClaim`] stands for one owned change source.
 //!
 //! A secured cluster needs a [`Credential`]; see [`Client::connect_with`].
 //!
@@ -30,6 +30,7 @@
 //! - A caller can always tell apart *applied*, *definitely not applied* and *outcome unknown* ([`Error::applied`]).
 //! - A write is never applied twice, and never moved to another session.
 //! - A holder learns that its lease is lost before the cluster can give the holder's claims to another master.
+//! - A token is handed to the program or given back to the cluster, never both.
 //!
 //! # Rooms
 //! The crate is divided into layers, called rooms. Each room imports only the rooms below it in this list.

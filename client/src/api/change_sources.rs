@@ -5,12 +5,15 @@
 //!
 //! The change sources of one *group* have the same owner. They are granted and freed together, in one step and under
 //! one token.
+//!
+//! If this client renews the lease in question, the public calls keep that lease's ledger up to date, so that no
+//! clean-up undoes them. The `send_` methods only make the call.
 
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
-use crate::engine::{Client, Numbered, Sort, numbered};
+use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
 use crate::ground::Error;
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
@@ -74,6 +77,24 @@ pub enum Awaited {
     },
 }
 
+impl Claimed {
+    fn token(&self) -> Option<u64> {
+        match self {
+            Claimed::Granted { token } => Some(*token),
+            Claimed::AlreadyClaimed(_) => None,
+        }
+    }
+}
+
+impl Awaited {
+    fn token(&self) -> Option<u64> {
+        match self {
+            Awaited::Granted { token } => Some(*token),
+            Awaited::Waiting { .. } => None,
+        }
+    }
+}
+
 impl Client {
     /// Returns the API for change sources and their owners.
     #[must_use]
@@ -102,6 +123,14 @@ impl ChangeSources {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
     pub async fn set_master(&self, change_source: i64, master: i64) -> Result<Claimed, Error> {
+        let ledger = self.client.ledgers().into_iter().find(|ledger| ledger.master == master);
+        let ask =
+            |left| async move { self.within(left).send_set_master(change_source, master).await };
+        let (resource, timeout) = (Resource::Source(change_source), self.client.call_timeout());
+        Ledger::ask(ledger.as_deref(), resource, timeout, ask, Claimed::token).await
+    }
+
+    async fn send_set_master(&self, change_source: i64, master: i64) -> Result<Claimed, Error> {
         let response = self.set(change_source, Some(master)).await?;
         match response.outcome {
             Some(proto::set_change_source_master_response::Outcome::Token(token)) => {
@@ -165,6 +194,13 @@ impl ChangeSources {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `LEASE_LOST` if the lease has ended.
     pub async fn claim(&self, lease: u64, change_source: i64) -> Result<Claimed, Error> {
+        let ledger = self.client.ledger(lease);
+        let ask = |left| async move { self.within(left).send_claim(lease, change_source).await };
+        let (resource, timeout) = (Resource::Source(change_source), self.client.call_timeout());
+        Ledger::ask(ledger.as_deref(), resource, timeout, ask, Claimed::token).await
+    }
+
+    async fn send_claim(&self, lease: u64, change_source: i64) -> Result<Claimed, Error> {
         let request = proto::ClaimRequest {
             context: None,
             namespace: self.namespace(),
@@ -186,6 +222,12 @@ impl ChangeSources {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
     pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
+        let (resource, release) =
+            (Resource::Source(change_source), self.send_release(change_source, token));
+        Ledger::release(&self.client.ledgers(), resource, token, release).await
+    }
+
+    pub(crate) async fn send_release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
         let request = proto::ReleaseRequest {
             context: None,
             namespace: self.namespace(),
@@ -204,11 +246,22 @@ impl ChangeSources {
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`, `LEASE_LOST`, `TOO_MANY_CLAIMS`,
     /// `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
     pub async fn await_claim(&self, lease: u64, change_source: i64) -> Result<Awaited, Error> {
-        Ok(self.await_claim_at(lease, change_source).await?.0)
+        let ledger = self.client.ledger(lease);
+        let ledger = ledger.as_deref();
+        let ask = |left| async move {
+            let (awaited, revision) =
+                self.within(left).send_await_claim(lease, change_source).await?;
+            if let (Awaited::Waiting { .. }, Some(ledger)) = (awaited, ledger) {
+                ledger.demand.note_place(Resource::Source(change_source), revision);
+            }
+            Ok(awaited)
+        };
+        let (resource, timeout) = (Resource::Source(change_source), self.client.call_timeout());
+        Ledger::ask(ledger, resource, timeout, ask, Awaited::token).await
     }
 
-    /// Like [`ChangeSources::await_claim`], but also returns the cluster revision from the response header.
-    pub(crate) async fn await_claim_at(
+    /// Also returns the cluster revision from the response header.
+    pub(crate) async fn send_await_claim(
         &self,
         lease: u64,
         change_source: i64,
@@ -237,6 +290,18 @@ impl ChangeSources {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
     pub async fn stop_awaiting(&self, lease: u64, change_source: i64) -> Result<bool, Error> {
+        let waited = self.send_stop_awaiting(lease, change_source).await?;
+        if waited && let Some(ledger) = self.client.ledger(lease) {
+            ledger.demand.end_place(&Resource::Source(change_source), u64::MAX);
+        }
+        Ok(waited)
+    }
+
+    pub(crate) async fn send_stop_awaiting(
+        &self,
+        lease: u64,
+        change_source: i64,
+    ) -> Result<bool, Error> {
         let request = proto::StopAwaitingRequest {
             context: None,
             namespace: self.namespace(),
@@ -260,6 +325,10 @@ impl ChangeSources {
             group: group.map(str::to_owned),
         };
         Ok(self.client.write(request).await?.changed)
+    }
+
+    fn within(&self, timeout: Duration) -> ChangeSources {
+        ChangeSources { client: self.client.with_timeout(timeout) }
     }
 
     fn namespace(&self) -> String {

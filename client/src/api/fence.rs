@@ -2,7 +2,8 @@
 
 use holdfast_proto::v1 as proto;
 
-use crate::engine::{Field as _, Numbered, Sort};
+use crate::engine::{Client, Field as _, Numbered, Resource, Sort, Write};
+use crate::ground::Error;
 
 /// Proof of ownership of a change source, checked when a write is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,24 @@ pub struct LockFence {
 /// Any proof that a write can carry: a [`Fence`] of a change source, or a [`LockFence`].
 #[derive(Debug, Clone)]
 pub struct AnyFence(pub(crate) proto::Fence);
+
+impl Client {
+    /// Sends a write that carries `fence`. If the cluster refuses the fence, the handles of its claim are lost.
+    pub(super) async fn write_fenced<W: Write>(
+        &self,
+        fence: Option<proto::Fence>,
+        request: W,
+    ) -> Result<W::Response, Error> {
+        let result = self.write(request).await;
+        if let (Err(error), Some(fence)) = (&result, fence)
+            && matches!(error.reason(), Some("STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE"))
+        {
+            let source = Resource::Source(fence.changesource_id);
+            self.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
+        }
+        result
+    }
+}
 
 impl From<Fence> for AnyFence {
     fn from(fence: Fence) -> AnyFence {

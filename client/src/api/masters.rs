@@ -231,7 +231,7 @@ impl Masters {
             within_grace,
             fence,
         };
-        let response = self.client.write(request).await?;
+        let response = self.client.renew(request).await?;
         let answer =
             Renewal { ttl: Duration::from_millis(response.ttl_ms), number: response.renewal };
         Ok(WithLock { answer, is_released: response.fence_released })

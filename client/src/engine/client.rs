@@ -1,17 +1,19 @@
 //! `Client`: the connections and sessions that all service APIs share, and the methods that send reads and writes.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use tokio::runtime;
 use tokio::sync::watch;
 
-use super::call::{self, Run};
+use super::call;
 use super::cluster_id::ClusterId;
 use super::credential::Credential;
 use super::key_queue::KeyQueue;
-use super::pending::{Pending, Sent};
+use super::ledger::{Ledger, Ledgers, Registration};
+use super::pending::Pending;
 use super::pool::Pool;
 use super::progress::Kind;
 use super::rpc::{Call, Write};
@@ -25,8 +27,9 @@ const WARNED_MAX: usize = 256;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.
 ///
-/// The client does not connect until the first call. All calls need a tokio runtime, and a client is bound to the
-/// runtime of its first call.
+/// The client does not connect until the first call. All calls need a tokio runtime. A connection runs on the runtime
+/// that opened it, and is replaced when that runtime has ended, so a static client can serve many tests. A runtime that
+/// still exists must keep running, and a lease is renewed only by the runtime that opened it.
 ///
 /// # Calls
 ///
@@ -37,8 +40,11 @@ const WARNED_MAX: usize = 256;
 /// `Error::NotApplied`, `Error::OutcomeUnknown`, `Error::SessionExpired` and `Error::Refused`.
 ///
 /// Dropping the future of a write cancels the write, and the client sends no further attempts. If an attempt was
-/// already sent, the outcome is unknown: the cluster may still apply that attempt. To end that risk, begin a new write
-/// while no other write is pending. Once the new write is answered, the cluster refuses the cancelled write as stale.
+/// already sent, the outcome is unknown: the cluster may still apply that attempt. It cannot do so once a write
+/// that began later in the same session has succeeded. To ensure this, such a write first waits for the writes that are
+/// older than the cancelled one. The same holds after [`Error::OutcomeUnknown`]. Renewals do not wait, and so do not
+/// count as later writes. A new session begins after [`Client::close`], after half of [`ClientConfig::session_idle`]
+/// without a write, and after a commit of variables that was cancelled or is uncertain.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -55,10 +61,11 @@ struct Shared {
     queue: Arc<KeyQueue>,
     /// Sessions of closed leases, kept for reuse. A std lock, held only for a push or a pop.
     spares: Mutex<Vec<Arc<Session>>>,
-    /// Tracks the tasks that are freeing locks. Each such task holds a receiver.
+    /// Tracks the tasks that are freeing locks or claims. Each such task holds a receiver.
     closing: watch::Sender<()>,
-    /// When the client first noticed a runtime shutdown. The sign is that the runtime drops a lock-freeing task.
-    exit_began: OnceLock<BootTime>,
+    /// The last runtime that shut down, and when the client noticed. The sign is that the runtime drops such a task.
+    exit_began: Mutex<Option<(runtime::Id, BootTime)>>,
+    ledgers: Arc<Ledgers>,
     /// The removed objects that the client has warned of. A std lock, held only for an insert.
     warned: Mutex<BTreeSet<i64>>,
 }
@@ -66,8 +73,8 @@ struct Shared {
 impl Shared {
     fn new(pool: Arc<Pool>, sessions: Sessions, queue: Arc<KeyQueue>) -> Arc<Shared> {
         let (spares, closing) = (Mutex::default(), watch::Sender::new(()));
-        let (exit_began, warned) = (OnceLock::new(), Mutex::default());
-        Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began, warned })
+        let (exit_began, ledgers, warned) = Default::default();
+        Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began, ledgers, warned })
     }
 }
 
@@ -124,6 +131,42 @@ impl Client {
         Client { reads_locally: true, ..self.clone() }
     }
 
+    pub(crate) fn with_linearizable_reads(&self) -> Client {
+        Client { reads_locally: false, ..self.clone() }
+    }
+
+    /// Returns an empty ledger for a lease in this client's namespace.
+    pub(crate) fn new_ledger(&self, master: i64, cluster: Option<ClusterId>) -> Arc<Ledger> {
+        let namespace = self.named_namespace().to_owned();
+        Arc::new(Ledger { master, namespace, cluster, ..Ledger::default() })
+    }
+
+    pub(crate) fn register_ledger(&self, lease: u64, ledger: Arc<Ledger>) -> Registration {
+        self.shared.ledgers.register(lease, ledger)
+    }
+
+    /// The ledger of a lease, if this client or a clone renews the lease.
+    pub(crate) fn ledger(&self, lease: u64) -> Option<Arc<Ledger>> {
+        self.shared.ledgers.get(lease).filter(|ledger| self.reaches(ledger))
+    }
+
+    /// The ledgers of all such leases, the newest first.
+    pub(crate) fn ledgers(&self) -> Vec<Arc<Ledger>> {
+        let mut ledgers = self.shared.ledgers.newest_first();
+        ledgers.retain(|ledger| self.reaches(ledger));
+        ledgers
+    }
+
+    /// Whether this client's calls go to the cluster and the namespace of a ledger.
+    fn reaches(&self, ledger: &Ledger) -> bool {
+        ledger.namespace == self.named_namespace()
+            && self.shared.pool.other_cluster(ledger.cluster.as_ref()).is_none()
+    }
+
+    fn named_namespace(&self) -> &str {
+        if self.namespace.is_empty() { "default" } else { &self.namespace }
+    }
+
     /// Notes a read with the id of a removed object. Returns whether to warn of it.
     pub(crate) fn note_removed(&self, object: i64) -> bool {
         let mut warned = locked(&self.shared.warned);
@@ -146,14 +189,16 @@ impl Client {
         }
     }
 
-    /// Returns a guard for a task to hold while it frees a lock. [`Client::close`] waits until the guard is dropped.
+    /// Returns a guard for a task to hold while it frees a lock or a claim. [`Client::close`] waits for the guard.
     pub(crate) fn begin_closing(&self) -> watch::Receiver<()> {
         self.shared.closing.subscribe()
     }
 
-    /// Returns the time of the first call of this method. That time counts as the start of the runtime's shutdown.
-    pub(crate) fn exit_began(&self) -> BootTime {
-        *self.shared.exit_began.get_or_init(BootTime::now)
+    /// Returns the time of the first call for this runtime. That time counts as the start of its shutdown.
+    pub(crate) fn exit_began(&self, runtime: runtime::Id) -> BootTime {
+        let mut exit = locked(&self.shared.exit_began);
+        exit.take_if(|(other, _)| *other != runtime);
+        exit.get_or_insert((runtime, BootTime::now())).1
     }
 
     /// Moves the session to a new client, for use on another tokio runtime. The new client talks only to `cluster`.
@@ -187,7 +232,7 @@ impl Client {
         self.shared.pool.addresses()
     }
 
-    /// Waits until the cluster has freed all locks that the program dropped, then ends the client's sessions. Without
+    /// Waits until the cluster has freed all dropped locks and claims, then ends the client's sessions. Without
     /// this call, the sessions stay until they expire. Call it at the end of a short-lived program, when all writes
     /// have returned. A later write opens a new session. A [`HeldLock`](crate::HeldLock) that still exists stays held
     /// until it is dropped.
@@ -287,12 +332,16 @@ impl Client {
     /// Sends a write, with retries. The session lets the cluster detect duplicates, so it applies the write only once.
     pub(crate) async fn write<W: Write>(&self, request: W) -> Result<W::Response, Error> {
         let deadline = Deadline::after(self.call_timeout);
-        // If this future is dropped or the outcome stays unknown, dropping `pending` abandons the sequence number.
         let mut pending = Pending::begin(self, request, deadline).await?;
-        match pending.send(Run::Only, deadline).await {
-            Sent::Decided(result) => result,
-            Sent::Open(error) | Sent::Forgotten(error) => Err(error),
-        }
+        pending.send_once(deadline).await
+    }
+
+    /// Like [`Client::write`], but never waits because another write was abandoned.
+    pub(crate) async fn renew<W: Write>(&self, request: W) -> Result<W::Response, Error> {
+        let deadline = Deadline::after(self.call_timeout);
+        let session = self.session(deadline).await?;
+        let mut pending = Pending::begin_in(session, self, request, deadline).await?;
+        pending.send_once(deadline).await
     }
 
     /// Returns a session that will outlive any write that begins now.

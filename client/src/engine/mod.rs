@@ -7,6 +7,7 @@
 //! - Connections: `pool` chooses an `endpoint`, which connects with a `credential`. A connection consists of a
 //!   `channel` and a `pipeline`. The pipeline carries many calls on one stream.
 //! - `cluster_id` binds the client to one cluster. `key_queue` orders the client's transactions that share variables.
+//! - `ledger` records which claims and locks the program was given, and which it still wants.
 
 mod answer;
 mod call;
@@ -17,6 +18,7 @@ mod credential;
 mod endpoint;
 mod hedge;
 mod key_queue;
+mod ledger;
 mod parts;
 mod pending;
 mod pipeline;
@@ -34,6 +36,7 @@ pub(crate) use cluster_id::{ClusterId, meant_for};
 pub use credential::Credential;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use key_queue::{Footprint, Touch, Turn};
+pub(crate) use ledger::{Ledger, Receipt, Recipient, Releasing, Resource};
 pub(crate) use parts::Parts;
 pub(crate) use pending::{Pending, Sent};
 pub(crate) use pool::Pool;

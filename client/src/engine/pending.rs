@@ -8,6 +8,8 @@
 //! - If the cluster is replaced, and the old cluster certainly did not apply the write, the write restarts in the new
 //!   cluster. The exception is a write that contains ids or revisions from the old cluster.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
 use super::call::{self, Run};
@@ -47,21 +49,44 @@ impl<W: Write> Pending<W> {
     /// Reserves a sequence number for the write, opening a session first if needed. Does not send the write.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] if no session could be opened by the deadline, or if too many writes are still pending.
+    /// [`Error::NotApplied`] if no session could be opened by the deadline, or if earlier writes are still in the way.
     pub(crate) async fn begin(
         client: &Client,
         request: W,
         deadline: Deadline,
     ) -> Result<Pending<W>, Error> {
-        let session = client.session(deadline).await?;
+        let mut session = client.session(deadline).await?;
+        if let Some(barrier) = session.barrier() {
+            session.pass(barrier, deadline).await?;
+            // The session may have been left, or have grown too old, during the wait.
+            session = client.session(deadline).await?;
+        }
+        Pending::begin_in(session, client, request, deadline).await
+    }
+
+    /// Like [`Pending::begin`], but an abandoned write may be applied after this one.
+    pub(crate) async fn begin_in(
+        session: Arc<Session>,
+        client: &Client,
+        request: W,
+        deadline: Deadline,
+    ) -> Result<Pending<W>, Error> {
         let has_numbers = client.pool().cluster_of(&request)?.is_some();
         let seq = session.allot(deadline.at_most(session.call_timeout_max())).await?;
         let client = client.clone();
         Ok(Pending { client, request, session, has_numbers, seq: Some(seq), may_have_left: false })
     }
 
+    /// Like [`Pending::send`], for a caller that abandons the write if its outcome stays unknown.
+    pub(crate) async fn send_once(&mut self, deadline: Deadline) -> Result<W::Response, Error> {
+        match self.send(Run::Only, deadline).await {
+            Sent::Decided(result) => result,
+            Sent::Open(error) | Sent::Forgotten(error) => Err(error),
+        }
+    }
+
     /// Sends the write until it is answered or the deadline passes. May be called again until the write is decided.
-    pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
+    async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
                 // Restart only if the write has no ids or revisions: they may mean something else in the new cluster.
@@ -89,9 +114,17 @@ impl<W: Write> Pending<W> {
         let deadline = deadline.at_most(self.session.call_timeout_max());
         let pool = self.client.pool();
         let cluster = self.session.cluster.clone();
-        match call::run_again(&pool, Kind::Write, nth, cluster, deadline, &self.request, stamp)
+        let result = {
+            let request = &self.request;
+            let mut call =
+                pin!(call::run_again(&pool, Kind::Write, nth, cluster, deadline, request, stamp));
+            poll_fn(|context| {
+                seq.note_poll();
+                call.as_mut().poll(context)
+            })
             .await
-        {
+        };
+        match result {
             Ok(response) => {
                 self.decide(true);
                 Sent::Decided(Ok(response))

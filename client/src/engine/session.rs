@@ -10,6 +10,8 @@
 //!   a lower seq. Only a write that goes through the Raft log records the value, and the `resent` flag forces a write
 //!   through the log. So while an abandoned write may still be in flight, the client flags later writes as resent,
 //!   until one of them is answered.
+//! - An abandoned write is not applied after a write that began later. The later write first waits until
+//!   `first_incomplete` has passed the abandoned one (`Session::pass`). Renewals do not wait.
 //! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
 //! - A write begins only if its session cannot expire before the write times out. The session's age is measured on
 //!   CLOCK_BOOTTIME, from just before the first attempt of the latest open or keep-alive call. The leader may answer a
@@ -18,7 +20,7 @@
 //! - A write that may have been sent is never moved to another session.
 //! - A session is used only in the cluster that opened it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,6 +38,11 @@ use crate::ground::{BootTime, Cause, Deadline, Error, locked, millis};
 pub(crate) const UNDECIDED_MAX: u64 = 256;
 /// Size of a session's semaphore. Each pending write holds one permit.
 const PERMITS: usize = 256;
+/// A write's deadline wakes it every second. If its future was not polled for this long, the program has put it aside,
+/// perhaps until a later write returns. That later write must not wait for it.
+const UNPOLLED_MAX: Duration = Duration::from_secs(2);
+/// How often a waiting write looks for such writes, and for the end of its session.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The session of a client and all its clones; opened when first needed.
 #[derive(Debug)]
@@ -79,6 +86,7 @@ impl Sessions {
 
     /// Stops using this session if it is the current session. The session then expires unused.
     pub(crate) fn leave(&self, session: &Arc<Session>) {
+        session.mark_gone();
         let mut current = locked(&self.current);
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
             *current = None;
@@ -112,7 +120,7 @@ pub(crate) struct Session {
     /// When the session was last opened or kept alive. The clock is read just before that call's first attempt.
     used: Mutex<BootTime>,
     is_being_kept: AtomicBool,
-    /// Set once the cluster reports that it does not know the session.
+    /// Set once the cluster reports that it does not know the session, or the client leaves the session.
     is_gone: AtomicBool,
     permits: Arc<Semaphore>,
     // A std lock: held for an insert or a removal, never across an await.
@@ -124,15 +132,15 @@ pub(crate) struct Session {
 #[derive(Debug)]
 struct Window {
     next: u64,
-    /// Seqs that are issued but not yet answered.
-    open: BTreeSet<u64>,
+    /// Seqs that are issued but not yet answered, and when the future of each write was last polled.
+    open: BTreeMap<u64, BootTime>,
     /// Abandoned writes below this seq may still be in flight, and the cluster would apply them. 0 if there are none.
     strays_below: u64,
 }
 
 impl Window {
     fn first_incomplete(&self) -> u64 {
-        self.open.first().copied().unwrap_or(self.next)
+        self.open.keys().next().copied().unwrap_or(self.next)
     }
 }
 
@@ -151,7 +159,7 @@ impl Session {
             is_being_kept: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
             permits: Arc::new(Semaphore::new(PERMITS)),
-            window: Mutex::new(Window { next: 1, open: BTreeSet::new(), strays_below: 0 }),
+            window: Mutex::new(Window { next: 1, open: BTreeMap::new(), strays_below: 0 }),
             moved: Notify::new(),
         }
     }
@@ -166,6 +174,48 @@ impl Session {
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
+    }
+
+    /// The value that `first_incomplete` must reach before a new write can make all abandoned writes stale. `None` if
+    /// it has.
+    pub(crate) fn barrier(&self) -> Option<u64> {
+        let window = locked(&self.window);
+        (window.first_incomplete() < window.strays_below).then_some(window.strays_below)
+    }
+
+    /// Waits until no write below `barrier` is pending, or the session takes no more writes. Holds no permit meanwhile,
+    /// because a renewal may need it.
+    pub(crate) async fn pass(&self, barrier: u64, deadline: Deadline) -> Result<(), Error> {
+        let mut stalled_since = None;
+        // A session that was left may have an uncertain commit, whose reply the cluster must keep.
+        while !self.is_gone.load(Ordering::Acquire) {
+            let moved = self.moved.notified();
+            if let Some(since) = stalled_since {
+                self.skip_unpolled(barrier, since);
+            }
+            if locked(&self.window).first_incomplete() >= barrier {
+                break;
+            }
+            if deadline.has_passed() {
+                return Err(not_sent("a write was abandoned, and an older one has no answer yet"));
+            }
+            // Writes are judged only after the pause, so that they get their turn if the whole process was stopped.
+            let now = BootTime::now();
+            let pause = deadline.remaining().min(LOOK_EVERY);
+            stalled_since = tokio::time::timeout(pause, moved).await.is_err().then_some(now);
+        }
+        Ok(())
+    }
+
+    /// Lets `first_incomplete` pass the writes below `barrier` that the program had put aside at `then`. Such a write
+    /// still gets an answer that has arrived, but the cluster refuses its further attempts.
+    fn skip_unpolled(&self, barrier: u64, then: BootTime) {
+        let mut window = locked(&self.window);
+        let before = window.first_incomplete();
+        window.open.retain(|seq, polled| *seq >= barrier || then.since(*polled) < UNPOLLED_MAX);
+        if window.first_incomplete() > before {
+            self.moved.notify_waiters();
+        }
     }
 
     /// Allocates a sequence number for a new write. Waits while too many earlier writes are still pending.
@@ -198,7 +248,7 @@ impl Session {
             return None;
         }
         window.next += 1;
-        window.open.insert(number);
+        window.open.insert(number, BootTime::now());
         let first_incomplete = window.first_incomplete();
         Some((number, (window.strays_below > 0).then_some(first_incomplete)))
     }
@@ -263,9 +313,15 @@ impl Seq {
         proto::WriteContext {
             session_id: self.session.id,
             seq: self.number,
-            first_incomplete: locked(&self.session.window).first_incomplete(),
+            first_incomplete: locked(&self.session.window).first_incomplete().min(self.number),
             resent: resent || self.told.is_some(),
         }
+    }
+
+    /// Records that the program still drives this write.
+    pub(crate) fn note_poll(&self) {
+        let now = BootTime::now();
+        locked(&self.session.window).open.entry(self.number).and_modify(|polled| *polled = now);
     }
 
     /// Marks the write as finished with a definite result. Merely dropping a seq leaves the result undecided.
@@ -348,8 +404,8 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The first write is pending, so `first_incomplete` cannot rise. The third write thus cannot make the second
-        // stale.
+        // The first write is pending, so `first_incomplete` cannot rise. A renewal, which does not wait, thus cannot make
+        // the second write stale.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);
@@ -363,6 +419,51 @@ mod tests {
         fifth.decide(true);
         let sixth = allot(&session).await?;
         assert!(!sixth.context(false).resent);
+        Ok(())
+    }
+
+    // G13
+    #[tokio::test]
+    async fn later_write_waits_only_for_writes_older_than_the_abandoned_one() -> Result<(), Error> {
+        let session = session(600 * SECOND);
+        let (older, abandoned) = (allot(&session).await?, allot(&session).await?);
+        let _younger = allot(&session).await?;
+        assert_eq!(session.barrier(), None);
+        drop(abandoned);
+        assert_eq!(session.barrier(), Some(3));
+        let error = session.pass(3, Deadline::after(Duration::ZERO)).await;
+        assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
+        let passed = session.pass(3, Deadline::after(60 * SECOND));
+        tokio::join!(passed, async { older.decide(true) }).0?;
+        assert_eq!(allot(&session).await?.context(false).first_incomplete, 3);
+        Ok(())
+    }
+
+    // G13 T3
+    #[tokio::test]
+    async fn uncertain_commit_keeps_its_reply_and_holds_up_no_write() -> Result<(), Error> {
+        let session = session(600 * SECOND);
+        let _commit = allot(&session).await?;
+        drop(allot(&session).await?);
+        let sessions = Sessions::new(600 * SECOND, Some(session.clone()));
+        let passed = session.pass(3, Deadline::after(60 * SECOND));
+        tokio::join!(passed, async { sessions.leave(&session) }).0?;
+        assert_eq!(locked(&session.window).first_incomplete(), 1);
+        Ok(())
+    }
+
+    // G13
+    #[tokio::test]
+    async fn write_is_skipped_once_it_was_not_polled_for_2_s() -> Result<(), Error> {
+        let session = session(600 * SECOND);
+        let parked = allot(&session).await?;
+        drop(allot(&session).await?);
+        let polled = locked(&session.window).open[&1];
+        session.skip_unpolled(3, polled + (UNPOLLED_MAX - Duration::from_millis(1)));
+        assert_eq!(session.barrier(), Some(3));
+        session.skip_unpolled(3, polled + UNPOLLED_MAX);
+        assert_eq!(session.barrier(), None);
+        assert_eq!(parked.context(true).first_incomplete, 1, "its attempts stay well-formed");
         Ok(())
     }
 

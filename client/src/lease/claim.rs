@@ -6,14 +6,23 @@ use holdfast_proto::v1::watch_filter::What;
 
 use super::queue::{Asked, Grantable};
 use crate::api::{Awaited, Lease};
-use crate::engine::Client;
+use crate::engine::{Client, Resource};
 use crate::ground::Error;
 
 /// A change source to wait for.
+#[derive(Clone)]
 pub(super) struct Source(pub(super) i64);
 
 impl Grantable for Source {
     type Grant = u64;
+
+    fn resource(&self) -> Resource {
+        Resource::Source(self.0)
+    }
+
+    fn token(grant: &u64) -> u64 {
+        *grant
+    }
 
     fn filter(&self, _: &Lease) -> What {
         What::Changesources(proto::ChangeSourceFilter { changesource_id: self.0 })
@@ -23,26 +32,37 @@ impl Grantable for Source {
         matches!(event, Event::ChangesourceChanged(changed) if changed.master_id == lease.master)
     }
 
-    fn grant_in(_: &Event) -> Option<u64> {
-        // The event has no lease id. The claim may have been granted to another lease of the same master, not to ours.
-        None
+    fn is_freed(event: &Event) -> bool {
+        matches!(event, Event::ChangesourceChanged(changed) if changed.master_id == 0)
     }
 
     async fn ask(&self, client: &Client, lease: u64) -> Result<Asked<u64>, Error> {
-        Ok(match client.change_sources().await_claim_at(lease, self.0).await? {
+        Ok(match client.change_sources().send_await_claim(lease, self.0).await? {
             (Awaited::Granted { token }, _) => Asked::Granted(token),
             (Awaited::Waiting { .. }, revision) => Asked::NotYet { revision },
         })
     }
 
     async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {
-        let sources = client.change_sources();
-        if !sources.stop_awaiting(lease, self.0).await?
-            && let Some(found) = sources.get(self.0).await?
-            && let Some(claimant) = found.claimant.filter(|claimant| claimant.lease == Some(lease))
-        {
-            sources.release(self.0, claimant.token).await?;
+        client.change_sources().send_stop_awaiting(lease, self.0).await.map(drop)
+    }
+
+    async fn held(&self, client: &Client, lease: u64) -> Result<Option<u64>, Error> {
+        let owner = client.change_sources().get(self.0).await?.and_then(|found| found.claimant);
+        Ok(owner.filter(|owner| owner.lease == Some(lease)).map(|owner| owner.token))
+    }
+
+    async fn release(&self, client: &Client, token: u64) -> Result<bool, Error> {
+        client.change_sources().send_release(self.0, token).await
+    }
+
+    async fn group(&self, client: &Client) -> Result<Vec<Resource>, Error> {
+        let (sources, mut members) = (client.change_sources(), vec![self.resource()]);
+        if let group @ Some(_) = sources.get(self.0).await?.and_then(|found| found.group) {
+            let all = sources.list(None, None).await?;
+            let others = all.iter().filter(|other| other.group == group && other.id != self.0);
+            members.extend(others.map(|other| Resource::Source(other.id)));
         }
-        Ok(())
+        Ok(members)
     }
 }

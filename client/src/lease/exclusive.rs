@@ -418,7 +418,7 @@ impl Key {
             name: self.name.clone(),
             token,
         };
-        let response = match self.client.write(request).await {
+        let response = match self.client.renew(request).await {
             Err(error) if error.reason() == Some("CREATION_LOST") => return Ok(Status::Nothing),
             answer => answer?,
         };

@@ -28,8 +28,8 @@ pub enum Loss {
     /// As far as the holder can tell, the lease was not renewed in time.
     Expired,
     /// The cluster ended the lease, because the master was set inactive or the same installation opened another lease.
-    /// This variant is also used when the cluster that granted the lease was replaced, and for a lock that was
-    /// released by its token.
+    /// This variant is also used when the cluster that granted the lease was replaced, and for a lock or a
+    /// claim that was released by its token or moved.
     Ended,
     /// The holder closed or dropped the lease.
     Closed,

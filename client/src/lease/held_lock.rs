@@ -2,11 +2,10 @@
 //!
 //! Invariant: the holder marks a lock as lost before it sends any request that frees the lock.
 
-use tokio::runtime::Handle;
-
 use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
+use crate::engine::{Recipient, Resource};
 use crate::ground::{Applied, Error};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
@@ -26,14 +25,15 @@ pub struct HeldLock {
 pub(super) struct LockLease {
     /// The lease holder. `None` only while the `LockLease` is being consumed.
     holder: Option<LeaseHolder>,
-    /// The runtime on which to close the lease. It is stored because `drop` may run on a thread without a runtime.
-    runtime: Handle,
 }
 
 impl HeldLock {
     pub(super) fn new(name: &str, grant: Grant, lease: LockLease) -> HeldLock {
         let fence = LockFence { lock: name.to_owned(), token: grant.token };
-        lease.holder().held.lock.get_or_init(|| fence);
+        let (held, resource) = (&lease.holder().held, Resource::Lock(name.to_owned()));
+        held.lock.get_or_init(|| fence);
+        // The program can reach this lease, and may cancel another request for the same lock.
+        held.ledger.hand_out(&resource, grant.token, held.ledger.tokens.mark(), Recipient::Caller);
         HeldLock { name: name.to_owned(), grant, lease }
     }
 
@@ -103,7 +103,7 @@ impl HeldLock {
 
 impl LockLease {
     pub(super) fn new(holder: LeaseHolder) -> LockLease {
-        LockLease { holder: Some(holder), runtime: Handle::current() }
+        LockLease { holder: Some(holder) }
     }
 
     pub(super) fn holder(&self) -> &LeaseHolder {
@@ -114,7 +114,7 @@ impl LockLease {
     pub(super) async fn close(mut self) -> Result<(), Error> {
         let holder = self.holder.take().expect("only consuming it takes the holder");
         let lease = holder.lease().id;
-        match holder.close_on(&self.runtime)?.await {
+        match holder.close_in_background()?.await {
             Ok(closed) => closed,
             // The runtime shut down and cancelled the closing task, so the result is unknown.
             Err(_) => Err(Error::LeaseLost { lease, applied: Applied::Unknown }),
@@ -125,8 +125,8 @@ impl LockLease {
 impl Drop for LockLease {
     fn drop(&mut self) {
         if let Some(holder) = self.holder.take() {
-            // Ignore the result: `close_on` fails only if the lease is already lost and so needs no closing.
-            drop(holder.close_on(&self.runtime));
+            // Ignore the result: closing fails only if the lease is already lost and so needs no closing.
+            drop(holder.close_in_background());
         }
     }
 }

@@ -20,17 +20,23 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::attach;
 use super::claim::Source;
+use super::clean_up::Undo;
 use super::expiry::{Expiry, Loss, counted};
+use super::held_claim::HeldClaim;
 use super::lock_request::LockRequest;
-use super::queue::{self, Asked};
+use super::queue::{self, Asked, Grantable};
+use super::release::Release;
 use super::renewal::{Held, Span, pause, renew};
-use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease, Slots, Written};
-use crate::engine::Client;
+use super::{attach, audit};
+use crate::api::{
+    AnyFence, Claimed, Fence, Grant, HeldBy, Instance, Lease, OpenedLease, Slots, Written,
+};
+use crate::engine::{Client, Ledger, Receipt, Recipient, Resource};
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
 /// Shortest TTL that the cluster grants. The client does not reject a shorter TTL itself; the cluster does.
@@ -151,7 +157,8 @@ impl LeaseHolder {
                     match client.pool().cluster_of(&granted) {
                         Ok(cluster) if BootTime::now() < until => {
                             let held = Held {
-                                client: client.clone(),
+                                client: client.with_linearizable_reads(),
+                                ledger: client.new_ledger(lease.master, cluster.clone()),
                                 cluster,
                                 renewer: own,
                                 lease,
@@ -162,6 +169,8 @@ impl LeaseHolder {
                                 lock: OnceLock::new(),
                                 is_released: watch::Sender::new(false),
                                 loss_logged: Once::new(),
+                                is_closed: false.into(),
+                                runtime: Handle::current(),
                                 _instance: master.map(|(_, instance)| instance.clone()),
                             };
                             return Ok(Opened::Granted(LeaseHolder::start(held, began)));
@@ -225,46 +234,81 @@ impl LeaseHolder {
         self.held.expiry.until()
     }
 
-    /// Claims a change source. Repeating the claim returns the same token.
+    /// Waits for a change source like [`LeaseHolder::await_claim`], and returns a handle that reports the loss of the
+    /// claim and frees it. Safe to cancel, and to call from several tasks.
+    ///
+    /// # Errors
+    /// The same errors as [`LeaseHolder::await_claim`].
+    pub async fn hold_claim(&self, change_source: i64) -> Result<HeldClaim, Error> {
+        let (token, receipt) = self.wait(&Source(change_source), Recipient::Handle).await?;
+        Ok(HeldClaim::new(self.held.clone(), Fence { change_source, token }, receipt))
+    }
+
+    /// Claims a change source. Repeating the claim returns the same token. Dropping the future undoes the claim, as for
+    /// [`LeaseHolder::await_claim`]. An unknown outcome is not undone: repeat the call to learn it.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Also [`Error::LeaseLost`] if the lease is lost before or during the
     /// call.
     pub async fn claim(&self, change_source: i64) -> Result<Claimed, Error> {
-        let client = self.held.client();
-        let sources = client.change_sources();
-        self.held.guard(sources.claim(self.held.lease.id, change_source)).await
+        let (sources, wanted) = (self.held.client().change_sources(), Source(change_source));
+        let undo = Undo::new(&self.held, &wanted);
+        let claimed = self.held.guard(sources.claim(self.held.lease.id, change_source)).await;
+        undo.dismiss();
+        claimed
     }
 
     /// Waits in the queue of a change source, and then claims the change source. The queue is first come, first served.
     /// Waits as long as the lease is live, even while no node can be reached or the cluster has no leader.
     ///
-    /// Dropping the future removes the lease from the queue. It also releases the change source if this lease owns it,
-    /// even if another call claimed it. So while this call waits, do not claim this change source or one in its group.
+    /// Dropping the future gives up the place in the queue, or the grant, unless another call of this client has or
+    /// awaits it. Nothing tells the owner of a bare token about a move; [`LeaseHolder::hold_claim`] does.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as `UNKNOWN_CHANGE_SOURCE`,
     /// `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
     pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
-        queue::wait(&self.held, Source(change_source)).await
+        Ok(self.wait(&Source(change_source), Recipient::Caller).await?.0)
     }
 
-    /// Waits for a lock, first come, first served, and holds it under this lease. Dropping the future leaves the queue.
+    /// Waits for a lock, first come, first served, and holds it under this lease. Dropping the future undoes the call,
+    /// as for [`LeaseHolder::await_claim`].
+    ///
     /// To hold a lock under a separate, new lease, use [`Locks::hold`](crate::Locks::hold). Only that
     /// reports a release by another program.
     ///
     /// # Errors
     /// The same errors as [`Locks::hold`](crate::Locks::hold).
     pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
-        queue::wait(&self.held, LockRequest::new(name, slots)).await
+        Ok(self.wait(&LockRequest::new(name, slots), Recipient::Caller).await?.0)
     }
 
-    /// Takes a lock under this lease if the lock is free; otherwise returns `None`.
+    /// Takes a lock under this lease if the lock is free; otherwise returns `None`. Dropping the future undoes the call.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::acquire`].
     pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
-        self.ask(&LockRequest::new(name, slots), false, Duration::MAX).await.map(Asked::granted)
+        let request = &LockRequest::new(name, slots);
+        let ask =
+            |within| async move { self.ask(request, false, within).await.map(Asked::granted) };
+        let token_in = |grant: &Option<Grant>| grant.map(|grant| grant.token);
+        let (ledger, timeout) = (Some(&*self.held.ledger), self.held.client.call_timeout());
+        let undo = Undo::new(&self.held, request);
+        let granted = Ledger::ask(ledger, request.resource(), timeout, ask, token_in).await;
+        undo.dismiss();
+        granted
+    }
+
+    /// Waits for a grant. Undoes the request if the wait fails or is cancelled.
+    async fn wait<T: Grantable>(
+        &self,
+        wanted: &T,
+        recipient: Recipient,
+    ) -> Result<(T::Grant, Receipt), Error> {
+        let undo = Undo::new(&self.held, wanted);
+        let granted = self.held.guard(queue::wait(&self.held, wanted, recipient)).await?;
+        undo.dismiss();
+        Ok(granted)
     }
 
     /// See [`LockRequest::acquire`]. Fails after `within` at the latest.
@@ -285,16 +329,21 @@ impl LeaseHolder {
         request: &LockRequest,
         revision: u64,
     ) -> Result<Grant, Error> {
-        self.held.guard(queue::wait_in_place(&self.held, request, Some(revision))).await
+        self.held.guard(request.await_grant(&self.held, revision)).await
     }
 
-    /// Releases a claim if it is still held under this token. Returns whether the claim was released.
+    /// Releases a claim if it is still held under this token. Returns whether the claim was released. Each
+    /// [`HeldClaim`] with this token is lost. If the future is dropped or the outcome is unknown, the release goes on in
+    /// the background.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::claim`].
     pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
-        let client = self.held.client();
-        self.held.guard(client.change_sources().release(change_source, token)).await
+        self.check()?;
+        let releasing =
+            self.held.ledger.tokens.begin_release(&Resource::Source(change_source), token);
+        let release = Release::new(&self.held, change_source, releasing);
+        release.send(|error| error.applied() == Applied::Unknown).await
     }
 
     /// Overwrites a value under a fence; see [`State::set_fenced`](crate::State::set_fenced).
@@ -328,8 +377,13 @@ impl LeaseHolder {
     fn start(held: Held, began: BootTime) -> LeaseHolder {
         let held = Arc::new(held);
         let renewed = held.clone();
+        let registration = held.client.register_ledger(held.lease.id, held.ledger.clone());
         let renewals = tokio::spawn(async move {
-            renew(&renewed, began).await;
+            tokio::select! {
+                () = renew(&renewed, began) => {}
+                () = audit::after_each_renewal(&renewed) => {}
+            }
+            drop(registration);
             renewed.log_loss();
         });
         let attachment = (!held.grace.is_zero()).then(|| tokio::spawn(attach::keep(held.clone())));

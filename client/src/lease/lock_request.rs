@@ -8,9 +8,10 @@ use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 use tonic::Code;
 
-use super::queue::{Asked, Grantable};
+use super::queue::{Asked, Grantable, event_of_grant};
+use super::renewal::Held;
 use crate::api::{Grant, Lease, Slots};
-use crate::engine::Client;
+use crate::engine::{Client, Resource};
 use crate::ground::Error;
 
 /// The largest capacity (total weight of all holders) of a lock, and the default capacity of a shared lock.
@@ -89,6 +90,23 @@ impl LockRequest {
         }
     }
 
+    /// Waits for the grant to a lease that has no other calls, and that joined the queue at `revision`. The event of the
+    /// grant is then enough. The lease stays queued if the future is dropped.
+    pub(super) async fn await_grant(&self, held: &Held, mut revision: u64) -> Result<Grant, Error> {
+        loop {
+            if let Some(Event::LockChanged(changed)) = event_of_grant(held, self, revision).await? {
+                return Ok(Grant { token: changed.token, slot: changed.slot });
+            }
+            match held
+                .insist(|client| async move { self.ask(&client, held.lease.id).await })
+                .await?
+            {
+                Asked::Granted(grant) => return Ok(grant),
+                Asked::NotYet { revision: later } => revision = later,
+            }
+        }
+    }
+
     /// Returns the capacity and weight to send. `None` for a lock with slots, or a plain exclusive lock (one slot).
     fn units(&self) -> Option<(u64, u64)> {
         match (self.capacity, self.share) {
@@ -127,6 +145,14 @@ impl LockRequest {
 impl Grantable for LockRequest {
     type Grant = Grant;
 
+    fn resource(&self) -> Resource {
+        Resource::Lock(self.name.clone())
+    }
+
+    fn token(grant: &Grant) -> u64 {
+        grant.token
+    }
+
     fn filter(&self, lease: &Lease) -> What {
         What::Locks(proto::LockFilter { name: self.name.clone(), lease_id: lease.id })
     }
@@ -136,9 +162,9 @@ impl Grantable for LockRequest {
         matches!(event, Event::LockChanged(changed) if changed.lease_id == lease.id)
     }
 
-    fn grant_in(event: &Event) -> Option<Grant> {
-        let Event::LockChanged(changed) = event else { return None };
-        Some(Grant { token: changed.token, slot: changed.slot })
+    fn is_freed(_: &Event) -> bool {
+        // The filter leaves out the changes of other leases.
+        false
     }
 
     async fn ask(&self, client: &Client, lease: u64) -> Result<Asked<Grant>, Error> {
@@ -146,16 +172,23 @@ impl Grantable for LockRequest {
     }
 
     async fn leave(&self, client: &Client, lease: u64) -> Result<(), Error> {
-        let locks = client.locks();
         let (namespace, name, lease_id) = (client.namespace().to_owned(), self.name.clone(), lease);
         let request = proto::StopWaitingRequest { context: None, namespace, name, lease_id };
-        if !client.write(request).await?.waited
-            && let Some(found) = locks.get(&self.name).await?
-            && let Some(holder) = found.holders.iter().find(|holder| holder.lease == lease)
-        {
-            locks.release(&self.name, holder.grant.token).await?;
-        }
-        Ok(())
+        client.write(request).await.map(drop)
+    }
+
+    async fn held(&self, client: &Client, lease: u64) -> Result<Option<u64>, Error> {
+        let mut holders =
+            client.locks().get(&self.name).await?.into_iter().flat_map(|it| it.holders);
+        Ok(holders.find(|holder| holder.lease == lease).map(|holder| holder.grant.token))
+    }
+
+    async fn release(&self, client: &Client, token: u64) -> Result<bool, Error> {
+        client.locks().release(&self.name, token).await
+    }
+
+    async fn group(&self, _: &Client) -> Result<Vec<Resource>, Error> {
+        Ok(vec![self.resource()])
     }
 }
 

@@ -1,19 +1,25 @@
 //! Lets a lease wait in the queue of a lock or change source that someone else holds.
 //!
 //! The client requests a resource on behalf of a lease. The cluster answers with a grant, or queues the lease. A queued
-//! client watches for its grant, starting after the revision of that answer. If the watch event lacks details of the
-//! grant, the client repeats the request. The lease keeps its place in the queue when it does so, even after an outage.
+//! client watches for its grant, starting after the revision of that answer. It then repeats the request, because the
+//! event may be out of date, or be meant for another lease of the same master. It also repeats the request whenever it
+//! needs a new watch. The lease keeps its place in the queue when it does so, even after an outage.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 
-use super::renewal::{Held, pause};
+use super::renewal::{Held, is_passing, pause};
 use crate::api::{Lease, Watch};
-use crate::engine::Client;
+use crate::engine::{Client, Receipt, Recipient, Resource};
 use crate::ground::Error;
+
+/// The cluster gives a freed resource to a waiter at once. A waiter that sees it stay free for this long has lost its
+/// place, for example to an interrupted `holdfast changesource move`. Asking sooner would cost each waiter a write at
+/// each hand-over.
+const FREE_MAX: Duration = Duration::from_secs(1);
 
 /// The answer to a lease's request for a resource.
 pub(super) enum Asked<G> {
@@ -34,9 +40,13 @@ impl<G> Asked<G> {
 }
 
 /// A resource that a lease can wait for.
-pub(super) trait Grantable: Send + Sync + 'static {
+pub(super) trait Grantable: Clone + Send + Sync + 'static {
     /// The details of a grant.
     type Grant: Send;
+
+    fn resource(&self) -> Resource;
+
+    fn token(grant: &Self::Grant) -> u64;
 
     /// The watch filter for grants to this lease.
     fn filter(&self, lease: &Lease) -> What;
@@ -44,8 +54,8 @@ pub(super) trait Grantable: Send + Sync + 'static {
     /// Whether a change may be a grant to this lease.
     fn is_grant(&self, lease: &Lease, event: &Event) -> bool;
 
-    /// Returns the grant, if the event contains all its details.
-    fn grant_in(event: &Event) -> Option<Self::Grant>;
+    /// Whether a change leaves the resource without a holder.
+    fn is_freed(event: &Event) -> bool;
 
     /// Asks for the resource, or for a place in its queue.
     fn ask(
@@ -54,114 +64,90 @@ pub(super) trait Grantable: Send + Sync + 'static {
         lease: u64,
     ) -> impl Future<Output = Result<Asked<Self::Grant>, Error>> + Send;
 
-    /// Removes the lease from the queue. If the resource has meanwhile been granted to the lease, releases it.
+    /// Removes the lease from the queue.
     fn leave(&self, client: &Client, lease: u64) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Returns the token, if the lease holds the resource.
+    fn held(
+        &self,
+        client: &Client,
+        lease: u64,
+    ) -> impl Future<Output = Result<Option<u64>, Error>> + Send;
+
+    /// Releases a grant, and returns whether it was still held.
+    fn release(
+        &self,
+        client: &Client,
+        token: u64,
+    ) -> impl Future<Output = Result<bool, Error>> + Send;
+
+    /// Returns this resource, and all that share its queue and its grants.
+    fn group(&self, client: &Client) -> impl Future<Output = Result<Vec<Resource>, Error>> + Send;
 }
 
-/// Waits for a resource to be granted. Dropping the future leaves the queue.
-pub(super) async fn wait<T: Grantable>(held: &Arc<Held>, wanted: T) -> Result<T::Grant, Error> {
-    let place = Place { held: Arc::clone(held), wanted: Arc::new(wanted), is_left: true };
-    let result = held.guard(wait_in_place(held, &*place.wanted, None)).await;
-    if result.is_ok() {
-        place.keep();
-    }
-    result
-}
-
-/// Waits for a resource to be granted. The lease stays queued if the future is dropped. If the caller has already
-/// requested the resource, `asked_at` is the revision in the cluster's answer to that request.
-pub(super) async fn wait_in_place<T: Grantable>(
+/// Waits for a grant, and enters it in the ledger. The lease stays queued if the future is dropped.
+pub(super) async fn wait<T: Grantable>(
     held: &Held,
     wanted: &T,
-    mut asked_at: Option<u64>,
-) -> Result<T::Grant, Error> {
+    recipient: Recipient,
+) -> Result<(T::Grant, Receipt), Error> {
+    let (ledger, resource) = (&held.ledger, wanted.resource());
+    let mut call = ledger.demand.join(resource.clone());
     loop {
-        let error = match grant(held, wanted, asked_at.take()).await {
-            Err(
-                error @ (Error::Unavailable { .. }
-                | Error::NotApplied { .. }
-                | Error::OutcomeUnknown { .. }
-                | Error::SessionExpired { .. }),
-            ) => error,
-            result => return result,
-        };
-        tracing::debug!(lease = held.lease.id, %error, "waiting in line again");
-        tokio::time::sleep(pause(held.lease.ttl)).await;
-    }
-}
-
-/// Asks for the resource (unless `asked_at` is set) and waits for the grant. The caller retries if a call fails.
-async fn grant<T: Grantable>(
-    held: &Held,
-    wanted: &T,
-    mut asked_at: Option<u64>,
-) -> Result<T::Grant, Error> {
-    loop {
-        let revision = match asked_at.take() {
-            Some(revision) => revision,
-            None => match wanted.ask(&held.client(), held.lease.id).await? {
-                Asked::Granted(grant) => return Ok(grant),
-                Asked::NotYet { revision } => revision,
-            },
-        };
-        match event_of_grant(held, wanted, revision).await {
-            Ok(event) => {
-                if let Some(grant) = T::grant_in(&event) {
-                    return Ok(grant);
+        let mark = ledger.tokens.mark();
+        match held.insist(|client| async move { wanted.ask(&client, held.lease.id).await }).await? {
+            Asked::Granted(grant) => {
+                let token = T::token(&grant);
+                match ledger.hand_out(&resource, token, mark, recipient) {
+                    Some(receipt) => return Ok((grant, receipt)),
+                    None => ledger.tokens.released(token).await,
                 }
             }
-            Err(error) if error.reason() == Some("COMPACTED") => {}
-            Err(error) => return Err(error),
+            Asked::NotYet { revision } => tokio::select! {
+                event = event_of_grant(held, wanted, revision) => drop(event?),
+                () = call.woken() => {}
+            },
         }
     }
 }
 
-/// Waits for the first change after revision `after` that may be a grant to this lease.
-async fn event_of_grant<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Result<Event, Error> {
+/// Waits for the first change after revision `after` that may be a grant to this lease. Returns `None` if the caller
+/// must ask again to find out.
+pub(super) async fn event_of_grant<T: Grantable>(
+    held: &Held,
+    wanted: &T,
+    after: u64,
+) -> Result<Option<Event>, Error> {
+    match watch(held, wanted, after).await {
+        Err(error) if error.reason() == Some("COMPACTED") => Ok(None),
+        Err(error) if is_passing(&error) => {
+            tracing::debug!(lease = held.lease.id, %error, "cannot watch the queue; asking again");
+            tokio::time::sleep(pause(held.lease.ttl)).await;
+            Ok(None)
+        }
+        result => result,
+    }
+}
+
+async fn watch<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Result<Option<Event>, Error> {
     let filter = wanted.filter(&held.lease);
     let mut watch = Watch::open_for(held.client(), filter, Some(after + 1)).await?;
+    let mut is_free = false;
     loop {
-        match watch.next_event().await {
-            Ok(proto::WatchEvent { event: Some(event), .. })
-                if wanted.is_grant(&held.lease, &event) =>
-            {
-                return Ok(event);
+        let next = tokio::select! {
+            next = watch.next_event() => next,
+            () = tokio::time::sleep(FREE_MAX), if is_free => return Ok(None),
+        };
+        match next {
+            Ok(proto::WatchEvent { event: Some(event), .. }) => {
+                if wanted.is_grant(&held.lease, &event) {
+                    return Ok(Some(event));
+                }
+                is_free = T::is_freed(&event);
             }
             // The watch resumes once a node is reachable. These retries stop when the lease is lost.
             Ok(_) | Err(Error::Unavailable { .. }) => {}
             Err(error) => return Err(error),
-        }
-    }
-}
-
-/// A guard for a place in a queue. Dropping the guard removes the lease from the queue.
-struct Place<T: Grantable> {
-    held: Arc<Held>,
-    wanted: Arc<T>,
-    is_left: bool,
-}
-
-impl<T: Grantable> Place<T> {
-    /// Disarms the guard. Simply dropping it would release the resource that was just granted.
-    fn keep(mut self) {
-        self.is_left = false;
-    }
-}
-
-impl<T: Grantable> Drop for Place<T> {
-    fn drop(&mut self) {
-        if !self.is_left || self.held.expiry.loss().is_some() {
-            // Nothing to undo: the caller keeps the grant, or the lease is lost and loses its queue position anyway.
-            return;
-        }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (held, wanted) = (Arc::clone(&self.held), Arc::clone(&self.wanted));
-            runtime.spawn(async move {
-                let lease = held.lease.id;
-                if let Err(error) = wanted.leave(&held.client(), lease).await {
-                    tracing::debug!(lease, %error, "still waiting in line");
-                }
-            });
         }
     }
 }

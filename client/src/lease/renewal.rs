@@ -2,14 +2,17 @@
 //!
 //! The documentation of the `holder` module lists the invariants that renewals must keep.
 
-use std::sync::{Once, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::Code;
 
 use super::expiry::{Expiry, Loss, counted};
 use crate::api::{Instance, Lease, LockFence, Renewal, WithLock};
-use crate::engine::{Client, ClusterId};
+use crate::engine::{Client, ClusterId, Ledger, Resource};
 use crate::ground::{Applied, BootTime, Error};
 
 /// Renewals stop this long before the lease expires, so that no renewal is sent after expiry.
@@ -47,6 +50,11 @@ pub(super) struct Held {
     /// Whether that lock was released by its token. The lease goes on, because it may have other grants.
     pub(super) is_released: watch::Sender<bool>,
     pub(super) loss_logged: Once,
+    /// Whether the cluster has confirmed that the lease is closed.
+    pub(super) is_closed: AtomicBool,
+    pub(super) ledger: Arc<Ledger>,
+    /// The runtime of the lease's tasks. It is stored because a `drop` may run on a thread without a runtime.
+    pub(super) runtime: Handle,
     /// Keeps the instance's secret file locked while the lease is held. Otherwise another program could use the secret
     /// to end this lease at once, and the holder would not notice until the next renewal.
     pub(super) _instance: Option<Instance>,
@@ -59,9 +67,25 @@ impl Held {
         self.client.with_timeout(self.client.call_timeout().min(left))
     }
 
+    fn is_cluster_replaced(&self) -> bool {
+        self.client.pool().other_cluster(self.cluster.as_ref()).is_some()
+    }
+
+    /// Whether the cluster has ended the lease, or is about to. A lease whose holder was only dropped lasts for its ttl.
+    pub(super) fn is_over(&self) -> bool {
+        self.end_if_cluster_replaced();
+        match self.expiry.loss() {
+            None => false,
+            Some(Loss::Closed) => {
+                self.is_closed.load(Ordering::Relaxed) || self.is_cluster_replaced()
+            }
+            Some(Loss::Expired | Loss::Ended) => true,
+        }
+    }
+
     /// Ends the lease if the cluster that granted it has been replaced.
     fn end_if_cluster_replaced(&self) {
-        if self.client.pool().other_cluster(self.cluster.as_ref()).is_some() {
+        if self.is_cluster_replaced() {
             self.expiry.end(Loss::Ended);
         }
     }
@@ -90,6 +114,16 @@ impl Held {
         });
     }
 
+    /// Logs why a resource could not be given back, unless the error shows that the lease cannot have it.
+    pub(super) fn log_leftover(&self, resource: &Resource, error: &Error) {
+        if let Error::Refused { code, .. } = error
+            && !matches!(code, Code::NotFound | Code::InvalidArgument)
+        {
+            let lease = self.lease.id;
+            tracing::warn!(lease, ?resource, %error, "cannot give it back before the lease ends");
+        }
+    }
+
     /// Records what an answer says about the lease's lock, and returns the rest.
     fn note<T>(&self, WithLock { answer, is_released }: WithLock<T>) -> T {
         if is_released
@@ -105,6 +139,7 @@ impl Held {
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         let freed = self.note(renewer.masters().close(self.lease.id, self.lock.get()).await?);
+        self.is_closed.store(true, Ordering::Relaxed);
         if self.lease.master == 0 {
             self.client.keep_session_of(&renewer);
         }
@@ -160,6 +195,24 @@ impl Held {
                 None
             }
             Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Repeats a call until the cluster has answered it, or the lease is lost.
+    pub(super) async fn insist<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, Error> {
+        loop {
+            self.check(Applied::Unknown)?;
+            // Boxed, so that a future that mostly waits does not have the size of a call.
+            match Box::pin(call(self.client())).await {
+                Err(error) if is_passing(&error) => {
+                    tracing::debug!(lease = self.lease.id, %error, "no answer; asking again");
+                }
+                result => return result,
+            }
+            tokio::time::sleep(pause(self.lease.ttl)).await;
         }
     }
 
@@ -221,6 +274,19 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
                 }
             },
         };
+    }
+}
+
+/// Whether the same call may succeed later.
+pub(super) fn is_passing(error: &Error) -> bool {
+    match error {
+        Error::Unavailable { .. }
+        | Error::NotApplied { .. }
+        | Error::OutcomeUnknown { .. }
+        | Error::SessionExpired { .. } => true,
+        // Later writes have passed this one while its future was not polled.
+        Error::Refused { reason, .. } => reason == "STALE_SEQ",
+        Error::LeaseLost { .. } => false,
     }
 }
 

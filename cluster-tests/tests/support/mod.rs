@@ -3,5 +3,6 @@
 pub(crate) mod docs;
 pub(crate) mod raw;
 pub(crate) mod slow_syncs;
+pub(crate) mod wanted;
 pub(crate) mod wire;
 pub(crate) mod writers;

@@ -11,7 +11,7 @@
 //!   the claim in the meantime keeps the claim.
 //!
 //! Requeueing a master takes two calls, so the master is out of the queue for about a millisecond. If this command is
-//! killed in that window, the master is not queued again until its lease or its watch restarts.
+//! killed in that window, the master asks again only when its watch restarts or the change source stays free.
 
 use std::time::{Duration, Instant};
 

@@ -9,7 +9,7 @@ use holdfast_proto::v1 as proto;
 
 use self::usage::LockUse;
 use super::masters::Lease;
-use crate::engine::{Client, Numbered, Sort, numbered};
+use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
 use crate::ground::{Error, millis};
 
 /// Default time to live: how long a lock stays taken after its holder has stopped renewing its lease.
@@ -141,9 +141,11 @@ impl Locks {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn release(&self, name: &str, token: u64) -> Result<bool, Error> {
+        let resource = Resource::Lock(name.to_owned());
         let (namespace, name) = (self.namespace(), name.to_owned());
         let request = proto::ReleaseLockRequest { context: None, namespace, name, token };
-        Ok(self.client.write(request).await?.released)
+        let release = async { Ok(self.client.write(request).await?.released) };
+        Ledger::release(&self.client.ledgers(), resource, token, release).await
     }
 
     pub(crate) async fn open_lease(&self, ttl: Duration, grace: Duration) -> Result<Lease, Error> {

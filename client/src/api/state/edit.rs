@@ -89,6 +89,6 @@ impl State {
             edit: Some(edit),
             fence: fence.map(|AnyFence(fence)| fence),
         };
-        self.client.write(request).await
+        self.client.write_fenced(request.fence.clone(), request).await
     }
 }

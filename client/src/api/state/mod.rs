@@ -358,7 +358,7 @@ impl State {
             if_revision,
             fence: fence.map(|AnyFence(fence)| fence),
         };
-        let response = self.client.write(request).await?;
+        let response = self.client.write_fenced(request.fence.clone(), request).await?;
         let has_other_value = !response.written && response.found;
         Ok(Written {
             written: response.written,
@@ -387,7 +387,7 @@ impl State {
             fence: fence.map(|AnyFence(fence)| fence),
             token,
         };
-        let response = self.client.write(request).await?;
+        let response = self.client.write_fenced(request.fence.clone(), request).await?;
         Ok(Created {
             created: response.created,
             value: if response.created { bytes } else { response.value },
@@ -409,7 +409,7 @@ impl State {
             name: name.to_owned(),
             fence: fence.map(|AnyFence(fence)| fence),
         };
-        Ok(self.client.write(request).await?.deleted)
+        Ok(self.client.write_fenced(request.fence.clone(), request).await?.deleted)
     }
 }
 

@@ -1,5 +1,6 @@
-//! The gRPC port: headers, health and bad input.
+//! The gRPC port: headers, health, bad input, and the connections of a client.
 
 mod bad_input;
 mod headers;
 mod health;
+mod runtimes;

@@ -1,3 +1,6 @@
 //! Masters claim change sources, and wait for them.
 
+mod cancelled;
+mod held_claim;
 mod queue;
+mod site;

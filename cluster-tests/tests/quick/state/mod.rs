@@ -1,5 +1,6 @@
 //! Object state: create-once, watches, export and removal.
 
+mod abandoned;
 mod exclusive;
 mod export;
 pub(crate) mod races;
