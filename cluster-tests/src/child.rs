@@ -11,14 +11,15 @@ use tokio::sync::mpsc;
 /// A child process. Dropping this value kills the process and waits for the exit. The helper programs also exit when
 /// their standard input is closed.
 #[derive(Debug)]
-pub(crate) struct Child {
+pub struct Child {
     process: std::process::Child,
     /// The lines of the child's output. The channel closes when the process has exited.
-    pub(crate) lines: mpsc::UnboundedReceiver<String>,
+    pub lines: mpsc::UnboundedReceiver<String>,
 }
 
 impl Child {
-    pub(crate) fn start(command: &mut Command) -> anyhow::Result<Child> {
+    /// Starts the program, with pipes for its input and output.
+    pub fn start(command: &mut Command) -> anyhow::Result<Child> {
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut process = started.with_context(|| format!("start {command:?}"))?;
         let stdout = process.stdout.take().context("its output is a pipe")?;
@@ -36,7 +37,8 @@ impl Child {
         Ok(writeln!(self.process.stdin.as_mut().context("its input is a pipe")?, "{line}")?)
     }
 
-    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         // The child's pid stays reserved until the child is reaped. Until then, the signal cannot hit another process.
         kill_process(Pid::from_child(&self.process), signal).context("signal a child")
     }
@@ -48,8 +50,8 @@ impl Child {
         let _ = self.process.wait();
     }
 
-    /// Kills the process like [`Child::kill`], and returns the output lines that have not been read.
-    pub(crate) async fn kill_and_hear(&mut self) -> Vec<String> {
+    /// Sends SIGKILL, and returns the output lines that have not been read.
+    pub async fn kill_and_hear(&mut self) -> Vec<String> {
         self.kill();
         futures::stream::poll_fn(|context| self.lines.poll_recv(context)).collect().await
     }

@@ -59,7 +59,7 @@ mod user;
 mod wait;
 
 pub use chaos::{Chaos, Kill};
-pub use child::{end_with_parent, report_to_parent};
+pub use child::{Child, end_with_parent, report_to_parent};
 pub use clients::{LONG_TTL, connect, holder, lease, noise, patient, store_at};
 pub use cluster::{Cluster, Options};
 pub use command::{Ended, run_holdfast};

@@ -1,5 +1,7 @@
 //! Masters, their leases, and the change sources that they claim.
 
+mod example;
 mod expiry;
 pub(crate) mod grace;
 pub(crate) mod groups;
+mod stress;
