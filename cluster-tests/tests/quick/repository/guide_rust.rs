@@ -2,16 +2,17 @@
 
 use std::path::Path;
 
-use holdfast_cluster_tests::{Cluster, Options};
+use holdfast_cluster_tests::{Cluster, Options, holdfast};
 
 /// What the page's `main` returns.
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The addresses and files of the page, and the arguments that replace them here.
-const REPLACED: [(&str, &str); 3] = [
+const REPLACED: [(&str, &str); 4] = [
     (r#"["127.0.0.1:7480", "127.0.0.1:7490"]"#, "endpoints"),
     (r#""holdfast://127.0.0.1:7480,127.0.0.1:7490/jobs""#, "uri"),
     (r#""ci.credential""#, "path"),
+    (r#"new("holdfast")"#, "new(holdfast().unwrap())"),
 ];
 
 #[test]
@@ -52,6 +53,46 @@ async fn the_credential_opens_a_secured_cluster() -> Outcome {
     let credential = cluster.credential().ok_or("no credential")?;
     state(connect_secured(credential.path())?).await?;
     Ok(cluster.finish().await?)
+}
+
+#[tokio::test]
+async fn the_fixture_gives_a_test_a_cluster() -> Outcome {
+    use holdfast_client::{Client, ClientConfig};
+
+    struct TestCluster(tempfile::TempDir);
+
+    impl TestCluster {
+        fn start() -> std::io::Result<(TestCluster, Client)> {
+            let cluster = TestCluster(tempfile::tempdir()?);
+            let up = cluster.run("up --nodes 1 --direct --base-port 0 -o json")?;
+            let up: serde_json::Value = serde_json::from_slice(&up)?;
+            let config = ClientConfig::new(up["nodes"][0]["endpoint"].as_str());
+            Ok((cluster, Client::connect(config)))
+        }
+
+        fn run(&self, line: &str) -> std::io::Result<Vec<u8>> {
+            let mut command = std::process::Command::new(holdfast().unwrap());
+            command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+            let ended = command.env("HOME", self.0.path()).args(line.split(' ')).output()?;
+            match ended.status.success() {
+                true => Ok(ended.stdout),
+                false => Err(std::io::Error::other(format!("holdfast {line}: {ended:?}"))),
+            }
+        }
+    }
+
+    impl Drop for TestCluster {
+        fn drop(&mut self) {
+            if let Err(error) = self.run("down --purge") {
+                eprintln!("{error}");
+            }
+        }
+    }
+
+    // In each test:
+    let (_cluster, client) = TestCluster::start()?;
+    assert!(client.masters().list().await?.is_empty());
+    Ok(())
 }
 
 fn connect(endpoints: Vec<String>) -> Outcome<holdfast_client::Client> {
@@ -100,20 +141,24 @@ async fn errors(client: holdfast_client::Client) -> Outcome {
 }
 
 async fn leases(client: holdfast_client::Client) -> Outcome {
-    use holdfast_client::{Fence, Instance, LeaseHolder, Opened};
+    use holdfast_client::{Instance, LeaseHolder, Opened};
 
     let (instance, ttl) = (Instance::random(), std::time::Duration::from_secs(10));
     let lease = match LeaseHolder::open(&client, "master-a", &instance, ttl).await? {
         Opened::Granted(lease) => lease,
         Opened::HeldBy(other) => return Err(format!("{} is already running", other.name).into()),
     };
-    let change_source = client.change_sources().find_id("git-main").await?;
-    let token = lease.await_claim(change_source).await?; // waits until it is free
-
-    // The cluster refuses this write if the claim has ended.
+    let source = client.change_sources().find_id("git-main").await?;
     let poller = client.state().get_object_id("git-main", "Poller").await?;
-    lease.set_fenced(poller, "last_rev", "\"f00\"", Fence { change_source, token }).await?;
-    lease.close().await?; // frees the change source at once
+
+    let claim = lease.hold_claim(source).await?; // waits until it is free
+    tokio::select! {
+        loss = claim.lost() => return Err(format!("git-main is lost: {loss:?}").into()),
+        // The cluster refuses this write if the claim has ended.
+        set = lease.set_fenced(poller, "last_rev", "17", claim.fence()) => assert!(set?.written),
+    }
+    claim.release().await?;
+    lease.close().await?;
     Ok(())
 }
 
@@ -173,7 +218,7 @@ async fn watches(client: holdfast_client::Client) -> Outcome {
 }
 
 async fn readme(endpoints: Vec<String>) -> Outcome {
-    use holdfast_client::{Client, ClientConfig, Fence, Instance, LeaseHolder, Opened};
+    use holdfast_client::{Client, ClientConfig, Instance, LeaseHolder, Opened};
 
     let client = Client::connect(ClientConfig::new(endpoints));
     let poller = client.state().get_object_id("git-docs", "Poller").await?;
@@ -182,9 +227,9 @@ async fn readme(endpoints: Vec<String>) -> Outcome {
     let ttl = std::time::Duration::from_secs(10);
     let opened = LeaseHolder::open(&client, "master-b", &Instance::random(), ttl).await?;
     let Opened::Granted(lease) = opened else { return Err("master-b runs already".into()) };
-    let change_source = client.change_sources().find_id("git-docs").await?;
-    let fence = Fence { change_source, token: lease.await_claim(change_source).await? };
-    lease.set_fenced(poller, "last_rev", first.value, fence).await?; // refused after the claim ends
+    let claim = lease.hold_claim(client.change_sources().find_id("git-docs").await?).await?;
+    lease.set_fenced(poller, "last_rev", first.value, claim.fence()).await?; // refused after a loss
+    claim.release().await?;
 
     assert_eq!(client.state().get(poller, "last_rev").await?.ok_or("no value")?.bytes, b"17");
     Ok(())
