@@ -4,6 +4,8 @@ Invariants:
 - A call with senders ends by its deadline, even if a name server hangs. A primary that waited
   longer would demote itself after its lock has ended.
 - All attempts of a write have one idempotency key, so it is applied once.
+- A write of a value, or the release of a lock, that got no answer is settled before the next write
+  of that value or lock. So it cannot overwrite a newer value, or free a lock that was renewed.
 - Only an answer of a node says that something is absent or taken. All else is a ``StoreError``.
 """
 
@@ -29,8 +31,10 @@ from holdfast.errors import AccessDenied
 from holdfast.patroni.senders import Senders
 from holdfast.patroni.settings import Settings
 
-_OUTCOMES = ("absent", "lock-taken", "lease-lost", "not-owner", "precondition-failed")
+_OUTCOMES = ("absent", "lock-taken", "lease-lost", "not-owner", "precondition-failed", "key-reused")
 """The error codes that answer a question."""
+_NEVER = {"If-Match": f'"{2**62}"'}
+"""A condition that no value meets."""
 _ATTEMPT_S_MIN = 1.0
 """A node has at least this long to answer, which covers an election."""
 _PAUSE_S = 0.1
@@ -41,6 +45,10 @@ _CONNECTIONS = 4
 
 class StoreError(DCSError):
     """The cluster has not answered, or has refused the call. A write may have been applied."""
+
+
+class _Unanswered(StoreError):
+    """An attempt may still reach the cluster."""
 
 
 class Answer(NamedTuple):
@@ -62,6 +70,8 @@ class Nodes:
         self._settings = settings
         self._senders = senders
         self._first = 0
+        self._abandoned: dict[str, tuple[str, Mapping[str, object]]] = {}
+        """The request and query of each write that is not settled, by idempotency key."""
 
     def call(
         self,
@@ -78,12 +88,47 @@ class Nodes:
         Raises:
             StoreError: with the cause for each node.
         """
+        headers = dict(condition or {})
+        if request.startswith("GET "):
+            return self._send(request, deadline, query, headers, wait_s=wait_s)
+        self._settle(query, deadline)
+        key = uuid.uuid4().hex
+        # A renewal may be applied twice, and the cluster would store each key for an hour.
+        if request != "POST lock/renew":
+            headers["Idempotency-Key"] = key
+        try:
+            return self._send(request, deadline, query, headers, body=body)
+        except _Unanswered:
+            # A late grant needs nothing: Patroni reads it, or it ends with its ttl.
+            if not request.startswith("POST "):
+                self._abandoned[key] = request, query
+            raise
+
+    def _settle(self, query: Mapping[str, object], deadline: float) -> None:
+        """Makes sure that no abandoned write of this value or lock can be applied from now on."""
+        for key, (request, its) in self._abandoned.copy().items():
+            if all(its.get(part) == query.get(part) for part in ("name", "object", "key")):
+                headers = {"Idempotency-Key": key}
+                if request == "DELETE lock":
+                    self._send(request, deadline, its, headers)
+                else:
+                    # Repeating it could undo another member's write. This only uses up its key.
+                    self._send("PUT state", deadline, its, {**headers, **_NEVER}, body="null")
+                self._abandoned.pop(key, None)
+
+    def _send(
+        self,
+        request: str,
+        deadline: float,
+        query: Mapping[str, object],
+        own_headers: Mapping[str, str],
+        *,
+        body: str | None = None,
+        wait_s: int = 0,
+    ) -> Answer:
         method, route = request.split()
         endpoints, ca, headers = self._access()
-        headers.update(condition or {})
-        # A renewal may be applied twice, and the cluster would store each key for an hour.
-        if method != "GET" and route != "lock/renew":
-            headers["Idempotency-Key"] = uuid.uuid4().hex
+        headers.update(own_headers)
         share_s = max(_ATTEMPT_S_MIN, (deadline - monotonic() - wait_s) / len(endpoints))
         # The node gives up first, so that its reason arrives.
         timeout = f"{min(share_s, 60) * 900:.0f}ms"
@@ -92,15 +137,17 @@ class Nodes:
         content = None if body is None else body.encode()
         causes: dict[str, str] = {}
         refusing: set[str] = set()
-        nth = self._first
+        nth, unanswered = self._first, 0
         while (left_s := deadline - monotonic()) > 0 and refusing != set(endpoints):
             endpoint, limit_s = endpoints[nth % len(endpoints)], min(left_s, share_s + wait_s)
+            unanswered += 1
             try:
                 send = functools.partial(_pool(endpoint, ca).urlopen, method, url, content, headers)
                 if self._senders is None:
                     response = send(timeout=limit_s)
                 else:
                     response = self._senders.send(endpoint, len(set(endpoints)), limit_s, send)
+                unanswered -= response.status not in (500, 502, 504)
                 if 400 <= response.status < 500:
                     refusing.add(endpoint)
                 return _answer_of(response)
@@ -112,7 +159,8 @@ class Nodes:
             if nth % len(endpoints) == 0:
                 time.sleep(max(0, min(_PAUSE_S, deadline - monotonic())))
         listed = "; ".join(f"{endpoint}: {cause}" for endpoint, cause in causes.items())
-        raise StoreError(f"{request} failed in Holdfast: {listed or 'retry_timeout is over'}")
+        kind = _Unanswered if unanswered else StoreError
+        raise kind(f"{request} failed in Holdfast: {listed or 'retry_timeout is over'}")
 
     def _access(self) -> tuple[tuple[str, ...], str | None, dict[str, str]]:
         """Returns endpoints, CA and headers. Reads the file each time, so that it can change."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import socket
@@ -113,6 +114,47 @@ def test_writes_compare_versions(member):
     assert a.get_cluster().sync == second
     assert a.delete_sync_state(second.version)
     assert a.get_cluster().sync.is_empty
+
+
+def abandon(store, write):
+    """Lets a write time out. Returns a function that delivers it."""
+    attempts = []
+
+    def stall(_senders, _endpoint, _nodes, _seconds, send):
+        attempts.append(send)
+        patch.setattr("holdfast.patroni.nodes.monotonic", lambda: math.inf)
+        raise TimeoutError
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Senders, "send", stall)
+        with pytest.raises(DCSError):
+            write(store._keys())
+    return lambda: attempts[0](timeout=HANG)
+
+
+# G13
+@pytest.mark.parametrize("is_late", [True, False])
+@pytest.mark.parametrize("write", [lambda k: k.put("status", "old"), lambda k: k.delete("status")])
+def test_abandoned_write_follows_no_later_one(member, write, is_late):
+    a = member("a")
+    # The second time, the value exists, and the later write changes nothing.
+    for _ in range(2):
+        deliver = abandon(a, write)
+        if not is_late:
+            deliver()
+        assert a._write_status("new")
+        deliver()
+        assert a._keys().values()["status"].text == "new"
+
+
+def test_abandoned_release_frees_no_renewed_leader_key(member):
+    a, b = member("a"), member("b")
+    assert a.acquire_leader_lock()
+    holder = a._keys().holder("leader")
+    deliver = abandon(a, lambda keys: keys.release("leader", holder))
+    assert a.update_leader(a.get_cluster(), None)
+    deliver()
+    assert not b.acquire_leader_lock()
 
 
 def test_removal_reads_all_pages_and_spares_other_scopes(member, monkeypatch):
