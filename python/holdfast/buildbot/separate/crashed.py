@@ -16,6 +16,14 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
+USE_MAX_S = 86_400
+"""A master's requests rest once the database was used without it for longer, in seconds. Stock
+Buildbot never builds them, and they might deploy something that is long outdated."""
+RECENT_S = 600
+"""Use within so many seconds of now, or of the last heartbeat, may border on a downtime."""
+LISTED_MAX = 100
+"""The most requests that a line of the log names."""
+
 
 async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
     """Takes over the schedulers and build requests of crashed and inactive masters.
@@ -37,9 +45,38 @@ async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
     for scheduler in running(master.scheduler_manager):
         claim_now(scheduler)
     for masterid in await master.db.pool.do(_thd_claimants, master.db.model, master.masterid):
+        until = int(master.reactor.seconds()) - RECENT_S
+        if await master.db.pool.do(_thd_use_after, master.db.model, masterid, until) > USE_MAX_S:
+            await _let_rest(master, masterid)
+            continue
         unbuilt = await requests.settle(master, masterid)
         await requests.free(master, masterid, unbuilt)
         note(f"build requests of inactive masters are free again: {len(unbuilt):,}")
+
+
+async def _let_rest(master: BuildMaster, masterid: int) -> None:
+    claimant = await master.db.masters.getMaster(masterid)
+    found = await master.db.buildrequests.getBuildRequests(complete=False, claimed=masterid)
+    ids = sorted({one.buildrequestid for one in found})
+    listed = ", ".join(map(str, ids[:LISTED_MAX])) + (", ..." if len(ids) > LISTED_MAX else "")
+    note(
+        f"old build requests of {claimant.name} are not built, because this database was used for "
+        f"over a day without that master: {listed}. To build request N, stop this master, run "
+        "`DELETE FROM buildrequest_claims WHERE brid = N` in its database, and start it"
+    )
+
+
+def _thd_use_after(conn: sa.Connection, model: Any, masterid: int, until: int) -> int:
+    """Returns the seconds from the first to the last sign of use since a master's heartbeat."""
+    masters = model.masters.c
+    since = conn.scalar(sa.select(masters.last_active).where(masters.id == masterid))
+    times: list[int] = []
+    for at in (masters.last_active, model.buildsets.c.submitted_at, model.builds.c.started_at):
+        # The master itself may have worked until its next heartbeat was due.
+        is_later = at.between((since or 0) + RECENT_S, until)
+        ends = conn.execute(sa.select(sa.func.min(at), sa.func.max(at)).where(is_later)).one()
+        times.extend(one for one in ends if one is not None)
+    return max(times) - min(times) if times else 0
 
 
 def _thd_claimants(conn: sa.Connection, model: Any, me: int) -> list[int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
 
 import pytest
@@ -185,3 +186,38 @@ def test_build_of_a_master_that_returns_under_another_name(containers, away):
         database.execute("UPDATE masters SET last_active = last_active - ?", (away,))
     new.start().wait_running()
     wait_until(lambda: results(new, request) == [RETRY, SUCCESS], lambda: new.log()[-4000:])
+
+
+def test_request_that_the_site_has_long_lived_without_rests(containers):
+    master = next((one for one in containers if one.is_running), containers[0])
+    if not master.is_running:
+        master.start().wait_running()
+    old = request_build(master)
+    wait_until(lambda: results(master, old) == [SUCCESS], "the first one is not built")
+    recent = request_build(master)
+    wait_until(lambda: results(master, recent) == [SUCCESS], "the second one is not built")
+
+    def restart(script):
+        master.stop()
+        with contextlib.closing(sqlite3.connect(master.path / "state.sqlite", HANG)) as database:
+            database.executescript(script)
+        master.start().wait_running()
+
+    # Decades ago, the database was used for exactly a day after `recent`, between two downtimes.
+    # For `old`, the last heartbeat of `recent` is use too.
+    restart(f"""
+    UPDATE masters SET last_active = 1;
+    UPDATE builds SET started_at = 9000000;
+    UPDATE buildsets SET submitted_at = 9000000 + 86400;
+    INSERT INTO masters (id, name, name_hash, active, last_active)
+    VALUES (100 + {old}, 'old', 'old', 0, 1000000),
+           (100 + {recent}, 'recent', 'recent', 0, 8999000);
+    UPDATE buildrequests SET complete = 0, results = -1 WHERE id >= {old};
+    UPDATE builds SET results = {RETRY} WHERE buildrequestid >= {old};
+    UPDATE buildrequest_claims SET masterid = 100 + brid WHERE brid >= {old};
+    """)
+    wait_until(lambda: results(master, recent) == [RETRY, SUCCESS], lambda: master.log()[-4000:])
+    assert results(master, old) == [RETRY]
+    master.wait_log(f"without that master: {old}. To build request N")
+    restart(re.findall("`(DELETE .*)N`", master.log())[-1] + str(old))
+    wait_until(lambda: results(master, old) == [RETRY, SUCCESS], lambda: master.log()[-4000:])
