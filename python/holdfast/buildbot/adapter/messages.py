@@ -14,6 +14,8 @@ _QUEUE.uses(Use.SHARED, "qrefs invokeQref")
 
 SET_UP = _CONNECTOR.hook(Use.ALWAYS, "setup()")
 """A master joins the others as soon as it has a queue, before it cleans up after its last run."""
+DELIVER = _QUEUE.hook(Use.SEPARATE, "invokeQref(qref, routingKey, data)")
+"""A change is marked only when the schedulers have it."""
 PRODUCE = _QUEUE.hook(Use.SHARED, "produce(routingKey, data)")
 """Events for reporters are queued in the database."""
 CONSUME = _QUEUE.hook(Use.SHARED, "startConsuming(callback, filter, persistent_name)")

@@ -8,18 +8,23 @@ from buildbot.changes import gerritchangesource
 
 from holdfast.buildbot.adapter.parts import Hook, Part, Use
 
+_POLLING = Part("buildbot.changes.base:ReconfigurablePollingChangeSource")
 _GERRIT = Part("buildbot.changes.gerritchangesource:GerritChangeSource")
 _GERRIT_STREAM = Part("buildbot.changes.gerritchangesource:GerritSshStreamEventsConnector")
 _GERRIT_LOG = Part("buildbot.changes.gerritchangesource:GerritHttpEventLogPollerConnector")
 _GIT = Part("buildbot.changes.gitpoller:GitPoller")
 _HG = Part("buildbot.changes.hgpoller:HgPoller")
+_P4 = Part("buildbot.changes.p4poller:P4Source")
+_SVN = Part("buildbot.changes.svnpoller:SVNPoller")
 
 _GIT.sets(Use.POLLER, "lastRev workdir")
 _HG.uses(Use.POLLER, "lastRev")
-Part("buildbot.changes.p4poller:P4Source").sets(Use.POLLER, "last_change")
-Part("buildbot.changes.svnpoller:SVNPoller").sets(Use.POLLER, "last_change")
+_P4.sets(Use.POLLER, "last_change")
+_SVN.sets(Use.POLLER, "last_change")
 
-FORCE = Part("buildbot.changes.base:ReconfigurablePollingChangeSource").hook(Use.ALWAYS, "force()")
+POLL = _POLLING.hook(Use.ALWAYS, "poll")
+"""Buildbot only logs its error."""
+FORCE = _POLLING.hook(Use.ALWAYS, "force()")
 """A request to poll goes to the master that owns the change source."""
 GERRIT_STORE_TIME = _GERRIT.hook(Use.POLLER, "_update_last_event_ts()")
 """The hashes of the last events are stored together with their time."""
@@ -31,12 +36,20 @@ GERRIT_LOG_LINES = _GERRIT_LOG.hook(Use.SHARED, "_on_lines_received_cb")
 """Each event is handled under the claim."""
 GIT_BRANCH = _GIT.hook(Use.POLLER, "_process_changes(newRev, branch)")
 """Ancestors stand in for the commits that this clone lacks."""
+GIT_COMMAND = _GIT.hook(Use.POLLER, "_dovccmd")
+"""A poll only logs that ``init`` or ``fetch`` has failed."""
 GIT_RECONFIGURE = _GIT.hook(Use.POLLER, "reconfigService")
 """It clears ``lastRev``, so a running poll would skip commits."""
 HG_HEAD = _HG.hook(Use.POLLER, "_getHead(branch)")
 """Revision numbers are valid in one clone only."""
 HG_REVISIONS = _HG.hook(Use.POLLER, "_getRevNodeList(revset)")
 """This clone may lack the last revision."""
+P4_POLL = _P4.hook(Use.POLLER, "_poll")
+"""A poll only logs its error."""
+SVN_INFO = _SVN.hook(Use.POLLER, "get_prefix")
+"""A poll only logs its error."""
+SVN_LOG = _SVN.hook(Use.POLLER, "get_logs")
+"""A poll only logs its error."""
 
 
 @_GERRIT.uses(Use.POLLER, "_stream_connector _poll_connector")

@@ -9,6 +9,8 @@ from twisted.internet import defer
 from holdfast.buildbot.adapter.parts import Part, Use
 
 _BASE = Part("buildbot.schedulers.base:ReconfigurableBaseScheduler")
+_OLD_BASE = Part("buildbot.schedulers.base:BaseScheduler")
+"""Has the same attributes, and is the only base class in Buildbot 4.2."""
 _BASIC = Part("buildbot.schedulers.basic:BaseBasicScheduler")
 _DEPENDENT = Part("buildbot.schedulers.dependent:Dependent")
 _TIMED = Part("buildbot.schedulers.timed:Timed")
@@ -49,6 +51,13 @@ TIMER = _TIMED.hook(Use.SHARED, "_actuate()")
 """A ``Nightly`` or ``Periodic`` builds as a unit of work, after the newest changes."""
 
 
+@_OLD_BASE.uses(Use.SEPARATE, "_change_consumer")
+def subscription(scheduler: Any) -> Any:
+    """Returns a scheduler's subscription to changes, or None."""
+    return scheduler._change_consumer if hasattr(scheduler, "_change_consumer") else None
+
+
+@_OLD_BASE.uses(Use.SEPARATE, "_change_consumption_lock")
 @_BASE.uses(Use.SHARED, "_change_consumption_lock")
 def change_lock(scheduler: Any) -> Any:
     """Returns the lock that Buildbot holds during ``gotChange``."""

@@ -1,4 +1,4 @@
-"""Records when each change source has last finished a poll, and reports polls that take too long.
+"""Records when each change source has last finished a poll, and reports polls that hang or fail.
 
 The record is the key ``poll`` of an object with the name of the change source::
 
@@ -6,6 +6,8 @@ The record is the key ``poll`` of an object with the name of the change source::
 
 Times are Unix times or null, and for display only. ``finished_at`` is the end of the last finished
 poll on any master. ``overdue_since`` is the start of a poll that still runs on ``master``.
+While polls fail, the record also has ``failures``, their number on all masters since
+``finished_at``, and the last ``error``. That quotes no message, which might contain a password.
 
 Records are written in the background, one at a time, so a poll never waits for them. While the
 cluster is away, only the newest record of each change source is kept.
@@ -22,6 +24,7 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.cluster import BRIEF_S
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.outage import is_sites_error
 from holdfast.buildbot.core.timers import steady
 from holdfast.errors import HoldfastError
 
@@ -38,6 +41,10 @@ PERIOD_S = 10.0
 """The shortest time between two records of a change source that only update ``finished_at``."""
 GAP_S = 0.05
 """Pause after each record, in seconds: a master writes at most 20 a second."""
+FAILURES_MAX = 3
+"""After this many failed polls in a row, operators are warned and another master may try."""
+HAND_OVER_S = 300.0
+"""A master gives up a failing source at most this often, in seconds: the forge may be down."""
 
 
 @dataclass
@@ -52,6 +59,11 @@ class _Times:
     """The start times of overdue polls that are still running."""
     written_at: float = -math.inf
     object_id: int | None = None
+    failures: int = 0
+    """The polls that have failed on this master since its last success or hand-over."""
+    unwritten_failures: int = 0
+    error: str = ""
+    handed_over_at: float = -math.inf
 
 
 class PollTimes:
@@ -77,21 +89,27 @@ class PollTimes:
         self._is_stopped = False
 
     async def timed(
-        self, service: Any, poll: Callable[[], Awaitable[None]], overdue: Callable[[], None]
+        self, service: Any, poll: Callable[[], Awaitable[str | None]], overdue: Callable[[], None]
     ) -> None:
         """Runs a poll of a change source, and raises what it raises.
 
+        ``poll`` returns the cause if it has failed without an exception.
         ``overdue`` is called once if the poll runs longer than a limit that the site has set. Such
         a poll does not count as finished, nor does one that raises.
         """
         began = self._reactor.seconds()
         alarm = self._clock.callLater(self.limit, self._report, service, began, overdue)
         try:
-            await poll()
-            if alarm.active() or not self._is_enforced:
-                times = self._of(service)
-                times.finished_at, times.is_news = self._reactor.seconds(), True
-                self._write_at(service.name, times.written_at + PERIOD_S)
+            failure = await poll()
+        except Exception as error:
+            if (cause := failure_of(error)) is not None:
+                self._failed(service, cause)
+            raise
+        else:
+            if failure is not None:
+                self._failed(service, failure)
+            elif alarm.active() or not self._is_enforced:
+                self._finished(service)
         finally:
             if alarm.active():
                 alarm.cancel()
@@ -100,6 +118,18 @@ class PollTimes:
                 note(f"{service.name!r}: the overdue poll has ended after {took:.0f} s")
                 self._of(service).overdue.remove(began)
                 self._write_at(service.name, -math.inf)
+
+    def should_move(self, service: Any) -> bool:
+        """Whether the polls keep failing here, and it is time for another master to try."""
+        times = self._of(service)
+        is_due = self._clock.seconds() >= times.handed_over_at + HAND_OVER_S
+        return times.failures >= FAILURES_MAX and is_due
+
+    def moving(self, service: Any) -> None:
+        """Records that this master follows :meth:`should_move`."""
+        note(f"{service.name!r} is given up, so that another master tries to poll")
+        times = self._of(service)
+        times.failures, times.handed_over_at = 0, self._clock.seconds()
 
     def activated(self, service: Any) -> None:
         """Records this master as the owner, which clears the warning about an earlier poll."""
@@ -117,6 +147,25 @@ class PollTimes:
         times.service = service
         return times
 
+    def _finished(self, service: Any) -> None:
+        times = self._of(service)
+        has_recovered = times.failures >= FAILURES_MAX
+        if has_recovered:
+            note(f"{service.name!r}: polling works again")
+        times.finished_at, times.is_news = self._reactor.seconds(), True
+        times.failures = times.unwritten_failures = 0
+        self._write_at(service.name, -math.inf if has_recovered else times.written_at + PERIOD_S)
+
+    def _failed(self, service: Any, cause: str) -> None:
+        times = self._of(service)
+        times.failures += 1
+        times.unwritten_failures += 1
+        times.error = f"{self._cluster.master_name}: {cause}"
+        is_news = times.failures == FAILURES_MAX
+        if is_news:
+            note(f"warning: the last {FAILURES_MAX} polls of {service.name!r} have failed: {cause}")
+        self._write_at(service.name, -math.inf if is_news else times.written_at + PERIOD_S)
+
     def _report(self, service: Any, began: float, overdue: Callable[[], None]) -> None:
         if self._is_stopped:
             return
@@ -124,7 +173,7 @@ class PollTimes:
         self._write_at(service.name, -math.inf)
         what = f"{service.name!r}: a poll has been running for more than {self.limit:g} s"
         if self._is_enforced:
-            note(f"{what} (poll_limit); another master may take the change source")
+            note(f"{what} (poll_limit), and is given up")
             overdue()
         else:
             note(f"{what}; set poll_limit to hand such a change source to another master")
@@ -159,8 +208,9 @@ class PollTimes:
             found = await cluster.get_value(times.object_id, KEY)
             record = self._merged(times, _decoded(found.value) if found else {})
             if record is None:
-                times.is_news = False
+                times.is_news, times.unwritten_failures = False, 0
                 return True
+            finished_at, counted = times.finished_at, times.unwritten_failures
             revision = found.mod_revision if found else 0
             value = json.dumps(record).encode()
             written = await cluster.replace_value(times.object_id, KEY, value, revision)
@@ -172,8 +222,9 @@ class PollTimes:
             self._is_in_trouble = True
             return False
         self._is_in_trouble = False
-        if written.written and record["finished_at"] == times.finished_at:
+        if written.written and finished_at == times.finished_at:
             times.is_news = False
+            times.unwritten_failures -= counted
         return written.written
 
     def _merged(self, times: _Times, stored: dict[str, Any]) -> dict[str, Any] | None:
@@ -187,12 +238,24 @@ class PollTimes:
                 return None
         if times.finished_at is not None and (times.is_news or finished_at is None):
             finished_at = times.finished_at
-        return {
+        record = {
             "master": me,
             "finished_at": finished_at,
             "overdue_since": overdue_since,
             "limit": self.limit,
         }
+        earlier = 0 if times.is_news else stored.get("failures") or 0
+        if failures := earlier + times.unwritten_failures:
+            error = times.error if times.unwritten_failures else stored.get("error")
+            record.update(failures=failures, error=error)
+        return record
+
+
+def failure_of(error: BaseException | None) -> str | None:
+    """Describes the error of a poll. None if the plug-in or the database has ended the poll."""
+    if not is_sites_error(error) or isinstance(error, (HoldfastError, defer.CancelledError)):
+        return None
+    return f"the poll raised {type(error).__name__}"
 
 
 def _decoded(text: bytes) -> dict[str, Any]:
@@ -202,6 +265,7 @@ def _decoded(text: bytes) -> dict[str, Any]:
     except ValueError:
         return {}
     is_valid = isinstance(record, dict) and all(
-        isinstance(record.get(key) or 0, (int, float)) for key in ("finished_at", "overdue_since")
+        isinstance(record.get(key) or 0, (int, float))
+        for key in ("finished_at", "overdue_since", "failures")
     )
     return record if is_valid else {}

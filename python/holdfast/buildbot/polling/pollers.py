@@ -12,9 +12,12 @@ read it when they are activated. These pollers differ:
 
 from __future__ import annotations
 
+import functools
+import inspect
 import os
 from typing import TYPE_CHECKING, Any, Callable
 
+from buildbot.changes.base import ReconfigurablePollingChangeSource
 from buildbot.changes.gerritchangesource import GerritChangeSource
 from buildbot.changes.gitpoller import GitError, GitPoller
 from buildbot.changes.hgpoller import HgPoller
@@ -31,10 +34,12 @@ from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_our_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling import ancestry
+from holdfast.buildbot.polling.poll_times import failure_of
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.util.service import ClusteredBuildbotService
+    from twisted.python.failure import Failure
 
     from holdfast.buildbot.adapter.parts import Hook
 
@@ -53,6 +58,14 @@ class Poller:
     def __init__(self, service: Any) -> None:
         self.service = service
         self._patches = Patches()
+        self._failure: str | None = None
+        if isinstance(service, ReconfigurablePollingChangeSource):
+            self._patches.wrap(service, adapter.pollers.POLL, self._poll)
+
+    def take_failure(self) -> str | None:
+        """Returns why the last poll has failed, if Buildbot has only logged that; once."""
+        failure, self._failure = self._failure, None
+        return failure
 
     async def activating(self) -> None:
         """Called before Buildbot activates the change source, which this master owns."""
@@ -67,6 +80,30 @@ class Poller:
     def remove(self) -> None:
         """Restores the change source."""
         self._patches.undo()
+
+    def _poll(self, poll: Call) -> Any:
+        def failed(failure: Failure) -> Failure:
+            self._failure = failure_of(failure.value)
+            return failure
+
+        # A site may call its own plain `poll` too, so that stays plain.
+        try:
+            result = poll()
+        except Exception as error:
+            self._failure = failure_of(error)
+            raise
+        if inspect.iscoroutine(result):
+            result = Deferred.fromCoroutine(result)
+        return result.addErrback(failed) if isinstance(result, Deferred) else result
+
+    async def _needed(self, what: str, step: Call, /, *args: Any, **kwargs: Any) -> Any:
+        """Runs a step without which a poll finds nothing. A site's poller may repeat it."""
+        self._failure = None
+        try:
+            return await step(*args, **kwargs)
+        except Exception:
+            self._failure = f"{what} failed"
+            raise
 
 
 class _Gerrit(Poller):
@@ -134,6 +171,12 @@ class _Git(Poller):
         """For the running poll, by branch. None until a branch has new commits."""
         self._patches.wrap(service, adapter.pollers.GIT_BRANCH, self._process_branch)
         self._patches.wrap(service, adapter.pollers.GIT_RECONFIGURE, self._keep_last)
+        self._patches.wrap(service, adapter.pollers.GIT_COMMAND, self._run_git)
+
+    async def _run_git(self, run: Call, command: str, *args: Any, **kwargs: Any) -> Any:
+        if command in ("init", "fetch"):
+            return await self._needed(f"git {command}", run, command, *args, **kwargs)
+        return await run(command, *args, **kwargs)
 
     async def _keep_last(self, reconfigure: Call, *args: Any, **kwargs: Any) -> None:
         """Keeps ``lastRev``: a reconfiguration clears it, so a running poll would skip commits."""
@@ -215,6 +258,11 @@ class _Numbered(Poller):
         # The poller may have run without the plug-in.
         self._last: int | None = service.last_change
         self._stored: int | None = None
+        steps = {"svn info": adapter.pollers.SVN_INFO, "svn log": adapter.pollers.SVN_LOG}
+        if isinstance(service, P4Source):
+            steps = {"p4": adapter.pollers.P4_POLL}
+        for what, hook in steps.items():
+            self._patches.wrap(service, hook, functools.partial(self._needed, what))
 
     async def activating(self) -> None:
         state = self.service.master.db.state

@@ -17,6 +17,7 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import blame_database, cause_of, is_outage
+from holdfast.buildbot.separate.deliveries import Deliveries
 from holdfast.buildbot.separate.poll import adding, current, run_in
 from holdfast.errors import HoldfastError
 
@@ -24,13 +25,16 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
     from twisted.python.failure import Failure
 
+    from holdfast.buildbot.separate.guard import Layout
     from holdfast.buildbot.separate.poll import Poll
 
 
 class Changes:
     """Replaces both methods called ``addChange``, and ``do`` of the database's pool."""
 
-    def __init__(self, master: BuildMaster) -> None:
+    def __init__(self, master: BuildMaster, layout: Layout) -> None:
+        self._layout = layout
+        self._deliveries = Deliveries(master)
         self._master = master
         self._add: Callable[..., Any] = master.data.updates.addChange
         self._add_row: Callable[..., Any] = master.db.changes.addChange
@@ -42,6 +46,7 @@ class Changes:
         self._patches.set(self._master.data.updates, adapter.database.ADD_CHANGE, self.add_change)
         self._patches.set(self._master.db.changes, adapter.database.INSERT_CHANGE, self.add_row)
         self._patches.set(self._master.db.pool, adapter.database.DO, self.do)
+        self._deliveries.install(self._patches)
 
     def remove(self) -> None:
         """Restores the methods."""
@@ -64,8 +69,8 @@ class Changes:
         return self._add_row(*args, **change)
 
     def do(self, *args: Any, **kwargs: Any) -> Any:
-        """``do`` of the database's pool: an outage breaks the poll that makes the query."""
-        poll = current.get()
+        """``do`` of the database's pool: an outage breaks the poll that has caused the query."""
+        poll = current.get() or adding.get()
         done = self._do(*args, **kwargs).addErrback(_blame)
         return done if poll is None else done.addErrback(_fail_on_outage, poll)
 
@@ -85,19 +90,32 @@ class Changes:
         except HoldfastError:
             poll.is_broken = True
             raise
+        self._leave_to_next_owner(poll)
         poll.check()
         poll.found += 1
         key = poll.marks.next_key(change)
         if poll.marks.is_inherited(key):
             note(f"change {change.get('revision')} was already added")
             return None
+        schedulers = self._deliveries.subscribed()
         added = await self._add_or_skip(poll, key, *args, **change)
+        if not schedulers <= self._deliveries.subscribed():
+            # A scheduler has stopped, and may have missed the change.
+            self._leave_to_next_owner(poll)
         try:
+            # With a role, the checkpoint has what the schedulers still owe.
+            if not self._layout.has_role:
+                await self._deliveries.finished()
             await poll.marks.put(poll, key, change)
         except BaseException:
             poll.is_broken = True
             raise
         return added
+
+    def _leave_to_next_owner(self, poll: Poll) -> None:
+        """Breaks the poll of a stopping master, if its changes can be found again."""
+        if self._layout.is_leaving and poll.marks.has_state and not poll.is_over:
+            poll.fail("this master is stopping")
 
     async def _add_or_skip(self, poll: Poll, key: str, /, *args: Any, **change: Any) -> int | None:
         try:

@@ -9,9 +9,12 @@ Buildbot claims a change source once and never checks the claim again (see
   source polls at once. The guard never calls the activity poll itself, because two concurrent calls
   would activate the change source twice.
 - When Buildbot stops the change source, the claim is released, or the master leaves the queue.
-- When a poll fails on this master or exceeds ``poll_limit``, the claim is given up. The master
+- When a poll cannot add a change or exceeds ``poll_limit``, the claim is given up. The master
   claims again after the poll has ended and a pause has passed, so it carries on if no other master
   takes over.
+- A poller that keeps failing is given up too, if another master waits for it.
+- Where sources move only with the active master's role, a failing poller stays, and an overdue poll
+  is cancelled.
 - A hung poll is cancelled after ten times ``poll_limit``, or when it is overdue and keeps the
   change source from stopping.
 
@@ -21,8 +24,9 @@ Everything runs on the reactor's thread.
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, Protocol
 
+from buildbot.changes.base import ReconfigurablePollingChangeSource
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
@@ -50,6 +54,21 @@ PAUSE_MAX_S = 60.0
 """The pause before the next claim doubles with each failed poll, up to this many seconds."""
 
 
+class Layout(Protocol):
+    """What a guard, and the code that adds changes, ask of ``Separate``."""
+
+    @property
+    def has_role(self) -> bool:
+        """Whether the change sources move only together with the role of the active master."""
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the master is stopping, and leaves new changes to the others."""
+
+    async def has_waiters(self, claim: Claim) -> bool:
+        """Whether another master is known to wait for a change source."""
+
+
 class Guard:
     """Guards one change source, until :meth:`remove`.
 
@@ -61,6 +80,7 @@ class Guard:
         times: times the polls.
         marks: the marks of the changes that its polls have added.
         state: writes the state that a poll has stored, when the poll has ended.
+        layout: says whether the change source may move.
     """
 
     def __init__(
@@ -72,6 +92,7 @@ class Guard:
         times: PollTimes,
         marks: Marks,
         state: OwnedState,
+        layout: Layout,
     ) -> None:
         self.service = service
         self._claim_of = claim_of
@@ -80,6 +101,7 @@ class Guard:
         self._times = times
         self._marks = marks
         self._state = state
+        self._layout = layout
         self._poller = poller_of(service)
         self._is_pushed = False
         self._is_resting = False
@@ -95,6 +117,16 @@ class Guard:
     def is_idle(self) -> bool:
         """Whether the change source is inactive."""
         return not self.service.active and self._stepping_down is None
+
+    @property
+    def is_poller(self) -> bool:
+        """Whether it only polls. Any other source may listen."""
+        return isinstance(self.service, ReconfigurablePollingChangeSource)
+
+    async def is_awaited(self) -> bool:
+        """Whether this master owns the change source, and another one is known to wait for it."""
+        claim = self._claim_of()
+        return claim is not None and await self._layout.has_waiters(claim) and claim.is_live()
 
     def push(self) -> None:
         """Lets Buildbot's activity poll run now, because the claim was granted."""
@@ -154,7 +186,7 @@ class Guard:
             except HoldfastError as error:
                 note(f"{self.service.name!r} does not poll: {error}")
                 return
-            if not claim.is_live():
+            if not claim.is_live() or (self.is_poller and self._layout.is_leaving):
                 return
             await self._timed(Poll(claim, self._marks, poller), function, instance)
 
@@ -163,16 +195,23 @@ class Guard:
     async def _timed(self, poll: Poll, function: Callable[[Any], Any], instance: Any) -> None:
         running = RunningPoll(self.service, poll.give_up)
 
-        async def run() -> None:
+        async def run() -> str | None:
+            self._poller.take_failure()
             await self._run(poll, running.start, function, instance)
             if poll.is_broken:
                 # The poll does not count as finished.
                 raise ClaimLost(poll.claim.source)
             self._pause = 0.0
-            await self._marks.settle(poll)
+            failure = self._poller.take_failure()
+            if failure is None or poll.found or poll.held:
+                await self._marks.settle(poll)
+            return failure
 
         def overdue() -> None:
             poll.is_broken = True
+            if self._layout.has_role:
+                running.cancel_after(0)
+                return
             if not self._is_resting:
                 running.cancel_after(LIMITS_MAX * self._times.limit)
             self._hand_over()
@@ -186,6 +225,10 @@ class Guard:
         finally:
             self._running.discard(running)
             running.end()
+            may_move = not self._layout.has_role and self._times.should_move(self.service)
+            if may_move and await self.is_awaited():
+                self._times.moving(self.service)
+                self._hand_over()
 
     async def _activated(self, activate: Callable[[], Any]) -> None:
         claim = self._claim_of()

@@ -33,14 +33,18 @@ from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
 from holdfast.buildbot.separate import crashed
 from holdfast.buildbot.separate.changes import Changes
+from holdfast.buildbot.separate.clean_stop import CleanStop
 from holdfast.buildbot.separate.database import Database, Use
 from holdfast.buildbot.separate.guard import Guard
 from holdfast.buildbot.separate.marks import Marks
 from holdfast.buildbot.separate.owned_sources import OwnedSources
 from holdfast.buildbot.separate.owned_state import OwnedState
+from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.claim import Claim
 
 
 class Separate:
@@ -57,6 +61,18 @@ class Separate:
     def has_role(self) -> bool:
         """Whether the change sources move only together with the role of the active master."""
         return False
+
+    @property
+    def is_leaving(self) -> bool:
+        """See :class:`.guard.Layout`."""
+        return bool(self.master.botmaster.shuttingDown) and not self.has_role
+
+    async def has_waiters(self, claim: Claim) -> bool:
+        """See :class:`.guard.Layout`."""
+        try:
+            return bool(await self._cluster.queue_of(claim.fence.changesource_id))
+        except HoldfastError:
+            return False  # The caller asks again, and the lease code reports outages.
 
     def claim(self, source: str, masterid: int) -> defer.Deferred[None]:
         """Claims a change source, or queues for it; see :class:`.connectors.Claims`."""
@@ -102,9 +118,12 @@ class Separate:
         self._times = PollTimes(self._cluster, self._settings.poll_limit)
         self._requests = PollRequests(self._cluster)
         self._describing = Loop(master.reactor, "storing this master's status", self._describe, 0.5)
+        self._clean_stop = CleanStop(self._guards, lambda: self.is_leaving, self._give_up)
+        self._leaving = Loop(master.reactor, "following a clean stop", self._clean_stop.look, 0.5)
 
         self._ownership.start()
         self._describing.start()
+        self._leaving.start()
         self._requests.start()
         self._watchdog.start()
         await self._database.look()
@@ -123,6 +142,7 @@ class Separate:
         """Stops after the change sources, and releases them."""
         self._database.stop()
         self._describing.stop()
+        self._leaving.stop()
         # It may be waiting for the lock that the caller holds.
         self._adapting.cancel()
         self._replacing.cancel()
@@ -147,7 +167,7 @@ class Separate:
     async def _take_over(self) -> None:
         """Replaces Buildbot's connectors. Running change sources claim again, in the cluster."""
         master = self.master
-        self._changes = Changes(master)
+        self._changes = Changes(master, self)
         self._sources = OwnedSources(
             master.db.changesources,
             self._cluster.client,
@@ -288,6 +308,8 @@ class Separate:
         guard = self._guard(service)
         if not self._may_claim():
             raise ChangeSourceAlreadyClaimedError(f"{source} runs on the active master")
+        if self._clean_stop.refuses(source):
+            raise ChangeSourceAlreadyClaimedError(f"{source} is left to masters that do not stop")
         if not has_answered:
             # This master could not add changes. It queues again when the database answers.
             self._give_up(source)
@@ -324,6 +346,7 @@ class Separate:
                 self._times,
                 Marks(self._cluster, name),
                 self._state,
+                self,
             )
             self._requests.install(service)
         return guard

@@ -56,6 +56,7 @@ class Link:
     ) -> None:
         self._cluster = SharedCluster(settings, master)
         self._is_embedded = settings.is_embedded
+        self._has_standby = settings.standby
         self._lease = _Lease(self._cluster)
         self._watchdog = Watchdog(master.reactor, settings.watchdog, self._lease.abandon_lease)
         self.poll_times = PollTimes(self._cluster, settings.poll_limit)
@@ -122,6 +123,11 @@ class Link:
         if self.lease is not None:
             leases.by_name.pop(self._cluster.master_name, None)
         return leases
+
+    async def may_move_sources(self) -> bool:
+        """Whether another live master could run a change source beside this one."""
+        leases = None if self._has_standby else await self.live_leases()
+        return leases is not None and bool(leases.by_name)
 
     async def describe(self, status: dict[str, Any]) -> None:
         """Stores this master's description for operators, if it has changed."""

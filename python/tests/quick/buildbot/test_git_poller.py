@@ -14,7 +14,7 @@ from holdfast.buildbot.shared.services.holder import TenureEnded
 
 
 def errors_of_a_branch(error):
-    service = SimpleNamespace(name="git", lastRev={}, reconfigService=None)
+    service = SimpleNamespace(name="git", lastRev={}, reconfigService=None, _dovccmd=None)
     service._process_changes = lambda _revision, _branch: defer.fail(error)
     _Git(service)
     found = []

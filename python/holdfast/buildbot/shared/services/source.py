@@ -20,9 +20,10 @@ from twisted.internet import defer
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.activity import polls_of, wake
 from holdfast.buildbot.adapter.patches import Patches
-from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.loops import SWEEP_S, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
@@ -41,6 +42,9 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.link import Link
     from holdfast.buildbot.shared.services.holder import Tenure
     from holdfast.buildbot.shared.services.migration import Migration
+
+HEAD_START_S = 5 * SWEEP_S
+"""How long a master leaves a source to the others after its polls have failed, in seconds."""
 
 
 class Poll(UnitOfWork):
@@ -131,6 +135,8 @@ class Source(Holder):
         self._running: set[RunningPoll] = set()
         self._equipment = Patches()
         self._listening = Patches()
+        self._is_yielding = False
+        self._claims_from = 0.0
         self._receiving = defer.DeferredLock()
 
     @property
@@ -146,6 +152,9 @@ class Source(Holder):
     def deactivated(self) -> None:
         """See :meth:`Holder.deactivated`."""
         self._listening.undo()
+        if self._is_yielding:
+            self._is_yielding = False
+            self._claims_from = steady(self.master.reactor).seconds() + HEAD_START_S
 
     async def hand_over(self) -> None:
         """Waits for a running poll, and cancels it once it is overdue."""
@@ -185,6 +194,8 @@ class Source(Holder):
     async def _claim(self) -> bool:
         if self._adapter is None:
             self._equip()
+        if steady(self.master.reactor).seconds() < self._claims_from:
+            return False
         return not self._migration.is_pending and await super()._claim()
 
     async def _activate(self, activate: Call) -> None:
@@ -234,12 +245,15 @@ class Source(Holder):
         unit = Poll(self, tenure, poller)
         running = RunningPoll(self.service, lambda: self.lost(tenure))
 
-        async def poll() -> None:
+        async def poll() -> str | None:
+            self._adapter.take_failure()
             await unit.attempt(running.start, function, self.service)
             if tenure.is_over:
                 raise TenureEnded(self.service.name)
             await unit.run(self._adapter.polled)
             await unit.end()
+            failure: str | None = self._adapter.take_failure()
+            return failure
 
         def overdue() -> None:
             if not self.is_resting:
@@ -257,3 +271,12 @@ class Source(Holder):
             unit.is_over = True
             self._running.discard(running)
             running.end()
+            if times.should_move(self.service):
+                spawn(self._let_another_try(tenure), f"giving up {self.service.name!r}")
+
+    async def _let_another_try(self, tenure: Tenure) -> None:
+        link = self._link()
+        if await link.may_move_sources() and link.poll_times.should_move(self.service):
+            link.poll_times.moving(self.service)
+            self._is_yielding = True
+            self.lost(tenure)

@@ -65,6 +65,7 @@ def give_all(owner, other):
     count = owner.ask("return len(list(master.change_svc))")
     wait_queued(owner)
     if len(active(owner)) < count:
+        assert other.ask(IDLE) is None  # A change in flight would be added twice.
         renew_lease(other)
         wait_until(lambda: len(active(owner)) == count, lambda: owner.log()[-4000:])
     assert owner.ask(IDLE) is None

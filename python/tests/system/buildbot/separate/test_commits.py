@@ -111,12 +111,28 @@ def test_owner_is_lost_amid_a_poll(both, repository, fault):
     else:
         owner.process.wait(HANG)
     counted = counts(both, added)
-    assert missing(both, added) == []
+    wait_until(lambda: not missing(both, added), lambda: f"missing: {missing(both, added)}")
     assert sum(counted.values()) - len(added) <= 1
     # The progress that the first owner stored last does not count.
     more = repository.commit(2)
     wait_until(lambda: missing(both, more) == [], "the heir does not go on")
     assert max(counts(both, more).values()) == 1
+
+
+# B8: a change is marked only when the schedulers have it.
+def test_owner_is_killed_before_its_scheduler_has_stored_a_change(both, repository):
+    owner, _ = both.start().owner()
+    body = """
+    import os, signal
+    from twisted.internet import task
+    scheduler = master.scheduler_manager.namedServices['s']
+    die = lambda: os.kill(os.getpid(), signal.SIGKILL)
+    scheduler.gotChange = lambda *_: task.deferLater(master.reactor, 1, die)
+    """
+    assert owner.ask(body) is None
+    added = repository.commit(3)
+    owner.process.wait(HANG)
+    wait_until(lambda: not missing(both, added), lambda: f"missing: {missing(both, added)}")
 
 
 # B8: a poll that is stopped halfway does not forget the branches that it has not reached.
@@ -211,6 +227,7 @@ def counts(both, revisions):
 
 
 def missing(both, revisions):
-    """Returns the revisions that no master has added."""
-    found = counts(both, revisions)
+    """Returns the revisions that no master has requested to build."""
+    query = "SELECT revision FROM changes JOIN buildset_sourcestamps USING (sourcestampid)"
+    found = Counter(revision for master in both.masters for (revision,) in master.sql(query))
     return [revision for revision in revisions if not found[revision]]

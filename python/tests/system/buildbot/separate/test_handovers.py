@@ -5,13 +5,25 @@ from __future__ import annotations
 import pytest
 
 from tests.support.buildbot.cut import CUT
-from tests.support.buildbot.masters import Pair, git_source, holdfast
+from tests.support.buildbot.masters import Pair, git_source, holdfast, reconfigure
 from tests.support.cluster import wait_until
 from tests.support.scale import NEVER
+from tests.system.buildbot.scripted import HOLD
 
-from .steering import BUILDER, LAYOUT, active, give_all, poll
+from .steering import (
+    BUILDER,
+    LAYOUT,
+    active,
+    force,
+    give_all,
+    poll,
+    request_build,
+    results,
+    wait_queued,
+)
 
 NAMESPACE = "handovers"
+LISTENER = "c['change_source'].append(changes.PBChangeSource(name='pb'))\n"
 
 
 @pytest.fixture(scope="module")
@@ -54,3 +66,108 @@ def test_move_while_the_owner_is_cut_off_within_its_lease(both, cluster, reposit
     for master in both:
         poll(master, "git")
     assert [master.changes().count(added) for master in both] == [0, 1]
+
+
+def test_hung_scheduler_stops_no_polling(both, repository):
+    owner, _ = both
+    hang = """
+    from holdfast.buildbot.separate import deliveries
+    deliveries.PATIENCE_S = {}
+    master.scheduler_manager.namedServices['s']._change_consumption_lock.{}()
+    """
+    assert owner.ask(hang.format(0.2, "acquire")) is None
+    try:
+        added = repository.commit(3)
+        poll(owner, "git")
+        assert owner.changes()[-3:] == added
+        assert owner.log().count("scheduler 's' has not handled a change") == 1
+    finally:
+        owner.ask(hang.format(30, "release"))
+
+
+def test_source_that_goes_with_a_role_stays_when_it_fails_or_hangs(both):
+    owner, _ = both
+    body = """
+from unittest import mock
+from twisted.internet import defer
+[source] = master.change_svc
+claim, poll = layout._ownership.claim_of('git'), source.doPoll.fn
+with mock.patch.object(type(layout), 'has_role', True):
+    with mock.patch.object(source, '_checkGitFeatures', side_effect=OSError):
+        for _ in range(3):
+            await poll(source)
+    with mock.patch.object(source, '_checkGitFeatures', defer.Deferred):
+        with mock.patch.multiple(layout._times, limit=0.1, _is_enforced=True):
+            await poll(source)
+return claim.is_live()
+"""
+    assert owner.ask(LAYOUT + body) is True
+    owner.wait_log("the last 3 polls of 'git' have failed: the poll raised OSError")
+    wait_until(lambda: active(owner), "it starts again")
+    poll(owner, "git")
+    owner.wait_log("polling works again")
+
+
+def test_failing_poller_moves_once_and_is_shown(both, cluster, repository):
+    def is_warned():
+        status = cluster.run("status", "--namespace", NAMESPACE)
+        assert "Healthy" in status
+        return "polls have failed" in status
+
+    def fail_thrice(master):
+        for _ in range(3):
+            poll(master, "git")
+
+    owner, heir = both
+    lock = owner.path / "gitpoller-work/config.lock"
+    lock.touch()
+    [added] = repository.commit()
+    fail_thrice(owner)
+    wait_until(lambda: added in heir.changes(), "the other master tries")
+    owner.wait_log("warning: the last 3 polls of 'git' have failed: git init failed")
+    lock.unlink()
+    wait_queued(owner)
+    poll(heir, "git")
+    # The forge is down. Each master gives the source up only once.
+    away = repository.path.rename(repository.path.with_name("away"))
+    try:
+        fail_thrice(heir)
+        wait_until(lambda: active(owner), "it moves back")
+        wait_queued(heir)
+        fail_thrice(owner)
+        assert (active(owner), active(heir)) == (["git"], [])
+        wait_until(is_warned, "operators are warned")
+    finally:
+        away.rename(repository.path)
+    poll(owner, "git")
+    wait_until(lambda: not is_warned(), "the warning ends")
+
+
+def test_clean_stop_leaves_new_changes_to_others(both, config, repository):
+    def running(master):
+        return sorted(master.ask("return [s.name for s in master.change_svc if s.active]"))
+
+    owner, heir = both
+    reconfigure(owner, config + LISTENER)
+    wait_until(lambda: running(owner) == ["git", "pb"], "it listens")
+    (owner.path / HOLD).touch()
+    try:
+        request = request_build(owner)
+        wait_until(lambda: results(owner, request) == [None], "a build runs")
+        assert owner.ask("master.botmaster.cleanShutdown()") is None
+        [added] = repository.commit()
+        force(owner, "git")
+        wait_until(lambda: running(heir) == ["git"], "the poller moves")
+        force(heir, "git")
+        wait_until(lambda: added in heir.changes(), "the other master has the commit")
+        assert added not in owner.changes()
+        assert running(owner) == ["pb"]
+        reconfigure(heir, config + LISTENER)
+        wait_until(lambda: running(heir) == ["git", "pb"], "the listener moves")
+        assert owner.ask("master.botmaster.cancelCleanShutdown()") is None
+        heir.stop()
+        wait_until(lambda: running(owner) == ["git", "pb"], "it has asked again")
+    finally:
+        (owner.path / HOLD).unlink()
+    heir.configure(config)
+    reconfigure(owner, config)

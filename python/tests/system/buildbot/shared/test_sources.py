@@ -104,6 +104,22 @@ master.reactor.callLater(0.1, lambda: [os.kill(os.getpid(), signal.SIGSTOP), rec
     farm.wait(lambda: added(farm)[3:] == ["again"], "it is added")
 
 
+def test_poller_that_keeps_failing_moves(farm, repository):
+    owner, _ = roles(farm, "git")
+    farm.wait(lambda: owner.stamps("end") and not owner.is_polling(), "it has polled")
+    [lock] = [config.with_name("config.lock") for config in owner.path.glob("*/config")]
+    lock.touch()
+    [revision] = repository.commit()
+
+    def is_added():
+        owner.ask("master.change_svc.namedServices['git'].force()")
+        return revision in added(farm)
+
+    farm.wait(is_added, "the other master tries")
+    lock.unlink()
+    assert "the last 3 polls of 'git' have failed: git init failed" in owner.log()
+
+
 def test_poll_that_hangs_is_shown_moves_and_blocks_neither_reconfig_nor_stop(farm, repository):
     owner, heir = roles(farm, "git")
     owner.reconfigure(plugin={**farm.plugin, "poll_limit": POLL_LIMIT})

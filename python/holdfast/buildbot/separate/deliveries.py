@@ -1,0 +1,110 @@
+"""Waits until the schedulers have stored what they make of the changes so far.
+
+``addChange`` returns before that, and no scheduler looks for changes that it has missed. So a
+change that was marked at once, on a master that then died, would be built nowhere.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Callable
+
+from twisted.internet import defer
+
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.schedulers import change_lock, subscription
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.timers import steady
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.adapter.patches import Patches
+
+PATIENCE_S = 30.0
+"""Polls do not wait for a scheduler while a change has been with it for this many seconds."""
+
+
+class _Delivery:
+    """One change on its way through one scheduler."""
+
+    def __init__(self, due: float) -> None:
+        self.due = due
+        self.done: defer.Deferred[None] = defer.Deferred()
+        self.is_reported = False
+
+
+class Deliveries:
+    """Follows the changes from the master's queue through its schedulers."""
+
+    def __init__(self, master: BuildMaster) -> None:
+        self._master = master
+        self._clock = steady(master.reactor)
+        self._open: dict[str, list[_Delivery]] = {}
+        """By scheduler, oldest first."""
+        self._subscribers: dict[Any, Any] = {}
+        """The schedulers by their subscriptions, when the last change was announced."""
+        self._announced: Any = None
+
+    def install(self, patches: Patches) -> None:
+        """Starts following."""
+        patches.wrap(self._master.mq.impl, adapter.messages.DELIVER, self._deliver)
+
+    def subscribed(self) -> set[str]:
+        """Returns the schedulers that take changes now."""
+        return {one.name for one in self._master.scheduler_manager if subscription(one)}
+
+    async def finished(self) -> None:
+        """Waits for the deliveries that have begun, except at schedulers that hang."""
+        for name, deliveries in [(name, list(open_)) for name, open_ in self._open.items()]:
+            for one in deliveries:
+                left = one.due - self._clock.seconds()
+                if left > 0 and not one.done.called:
+                    # The time-out cancels only this poll's wait.
+                    done: defer.Deferred[None] = defer.Deferred()
+                    one.done.chainDeferred(done)
+                    with contextlib.suppress(defer.TimeoutError):
+                        await done.addTimeout(left, self._clock)
+                if not one.done.called:
+                    _report(name, one)
+                    break
+
+    def _deliver(self, deliver: Callable[..., Any], queue: Any, key: Any, message: Any) -> Any:
+        if key[0] == "changes" and message is not self._announced:
+            self._announced = message
+            self._subscribers = {subscription(one): one for one in self._master.scheduler_manager}
+        scheduler = self._subscribers.get(queue)
+        if scheduler is None:
+            return deliver(queue, key, message)
+
+        def invoke(*arguments: Any) -> Any:
+            return self._follow(scheduler, defer.maybeDeferred(queue.invoke, *arguments))
+
+        return deliver(SimpleNamespace(invoke=invoke), key, message)
+
+    def _follow(self, scheduler: Any, handling: defer.Deferred[Any]) -> defer.Deferred[Any]:
+        name, delivery = scheduler.name, _Delivery(self._clock.seconds() + PATIENCE_S)
+        self._open.setdefault(name, []).append(delivery)
+
+        def end(_result: None) -> None:
+            self._open[name].remove(delivery)
+            if not self._open[name]:
+                del self._open[name]
+            delivery.done.callback(None)
+
+        def handled(result: Any) -> Any:
+            # Buildbot has queued `gotChange` at this lock, and does not wait for it.
+            change_lock(scheduler).run(lambda: None).addCallback(end)
+            return result
+
+        return handling.addBoth(handled)
+
+
+def _report(scheduler: str, delivery: _Delivery) -> None:
+    if not delivery.is_reported:
+        delivery.is_reported = True
+        note(
+            f"scheduler {scheduler!r} has not handled a change within {PATIENCE_S:g} s. Polls go "
+            "on without it, so it misses their changes if this master dies before it has caught up"
+        )
