@@ -80,7 +80,8 @@ class Holdfast(BuildbotService, Plugin):
             A change needs a restart. With ``database='separate'``, each master needs SQLite, the
             unfinished work moves through the cluster, and a reconfiguration can change only
             ``everywhere``, ``preferred`` and ``silence``.
-        everywhere: the names of the services that also run on a standby.
+        everywhere: the names of the services that also run on a standby. It also takes schedulers,
+            change sources and reporters that have their own ``startService``.
         preferred: with ``standby=True`` and a database for each master, the name of the master that
             gets the role back when no build runs. None: the site's first master. False: no master.
     """
