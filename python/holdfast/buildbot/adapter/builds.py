@@ -21,8 +21,8 @@ Part("buildbot.steps.shell:WarningCountingShellCommand").uses(Use.SHARED, "warnC
 
 START = _BUILD.hook(Use.SHARED | Use.LOCKS, "startBuild(workerforbuilder)")
 """A build takes over the locks of its request. Buildbot never ends a build if this raises."""
-NEXT_STEP = _BUILD.hook(Use.LOCKS, "getNextStep()")
-"""A build that has lost a lock must not run its steps with ``alwaysRun``."""
+NEXT_STEP = _BUILD.hook(Use.LOCKS | Use.CHECKPOINTS, "getNextStep()")
+"""A build that has lost a lock must not run its steps with ``alwaysRun``. Shows each step."""
 START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
 """Progress is recorded and restored between two steps."""
 STOP = _BUILD.hook(Use.SHARED | Use.LOCKS, "stopBuild(reason, results)")
@@ -75,6 +75,12 @@ def abort_ping(build: Any) -> None:
 def has_observers(step: Any) -> bool:
     """Whether a step that has not started will read its logs."""
     return bool(step._pendingLogObservers)
+
+
+@_BUILD.uses(Use.SHARED, "_preparation_step")
+def is_abandoned(build: Any) -> bool:
+    """Whether ``startBuild`` has returned without ending a build whose request was cancelled."""
+    return bool(build.stopped) and not build.finished and build._preparation_step is None
 
 
 def end_unstored(build: Any, results: int) -> None:

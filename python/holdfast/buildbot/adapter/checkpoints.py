@@ -8,6 +8,7 @@ from holdfast.buildbot.adapter.parts import Part, Use
 
 _USE = Use.CHECKPOINTS
 _BASE = Part("buildbot.schedulers.base:ReconfigurableBaseScheduler")
+_BOTMASTER = Part("buildbot.process.botmaster:BotMaster")
 _DEPENDENT = Part("buildbot.schedulers.dependent:Dependent")
 _HOOK = Part("buildbot.www.change_hook:ChangeHookResource")
 _REST = Part("buildbot.www.rest:V2RootResource")
@@ -54,7 +55,13 @@ async def deliver(scheduler: Any, changeid: int) -> None:
         await scheduler._change_consumer.invoke(("changes", str(changeid), "new"), change)
 
 
-@Part("buildbot.process.botmaster:BotMaster").sets(_USE, "_builders_byid")
+@_BOTMASTER.uses(_USE, "_starting_brid_to_cancel")
+def is_cancelled(botmaster: Any, request: int) -> bool:
+    """Whether a request was cancelled whose build has no row yet."""
+    return isinstance(botmaster._starting_brid_to_cancel.get(request), str)
+
+
+@_BOTMASTER.sets(_USE, "_builders_byid")
 @Part("buildbot.process.builder:Builder").sets(_USE, "_builderid")
 def number_builders(botmaster: Any, ids: dict[str, int]) -> None:
     """Tells the builders their ids. No build may be running."""

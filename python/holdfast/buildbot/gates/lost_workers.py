@@ -1,7 +1,7 @@
 """Mends faults of Buildbot 4.3.0 with lost workers, which fail-overs and drains make common.
 
 - If a worker leaves while its build is being stored, ``Build.startBuild`` raises. Nothing then ends
-  the build or frees its request, and a drain waits for it.
+  the build or frees its request, and a drain waits for it. A cancel at that moment does the same.
 - Buildbot closes a dead connection in good order, but with TLS that needs an answer. The worker's
   next login then waits for the old connection to end.
 - If a worker leaves while its login waits for the database, Buildbot keeps the dead connection for
@@ -14,7 +14,7 @@ import functools
 from typing import TYPE_CHECKING, Any
 
 from buildbot.process.build import Build
-from buildbot.process.results import EXCEPTION, RETRY
+from buildbot.process.results import CANCELLED, EXCEPTION, RETRY
 from buildbot.worker.protocols.pb import Connection
 from twisted.internet import defer
 from twisted.internet.interfaces import ISSLTransport
@@ -53,6 +53,9 @@ async def _start_build(start: Call, build: Any, slot: Any) -> None:
             # A retry would fail again, for example in a function that renders the build's locks.
             note_error(error, f"starting a build of {build.builder.name!r}")
             await _end(build, ["build", "exception"], EXCEPTION)
+    else:
+        if adapter.builds.is_abandoned(build):
+            await _end(build, ["cancelled"], CANCELLED)
 
 
 async def _end(build: Any, text: list[str], results: int) -> None:

@@ -71,6 +71,10 @@ class Ports:
         self._is_stopping = True
         self.close()
 
+    def failing(self) -> list[str]:
+        """Returns the addresses that cannot be opened."""
+        return [one.portstr for one in self._dispatchers() if one.portstr in self._failing]
+
     def _dispatchers(self) -> list[Any]:
         return [one for manager in self._managers for one in manager if one.port is not None]
 

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from holdfast.buildbot.separate.standby.journal import Checkpoint
     from holdfast.buildbot.separate.standby.tables import Row, Tables
 
-STUCK_S = 86_400
-"""The age at which a buildset without an open request is stuck, and not about to end."""
 _HAS_NO_REQUEST = """not exists (
     select 1 from buildrequests r where r.buildsetid = buildsets.id and +r.complete = 0)"""
 
@@ -37,19 +35,28 @@ def adopt(tables: Tables, checkpoint: Checkpoint, masterid: int) -> None:
     for name, reason in checkpoint["paused"].items():
         workerid = _worker(tables, name)
         tables.run("update workers set paused = 1, pause_reason = ? where id = ?", reason, workerid)
-    _free(tables)
+    free(tables)
 
 
-def keep(tables: Tables, masterid: int) -> int:
-    """Prepares a database's own work. Returns how many stuck buildsets it has cancelled.
+def cancel_stuck(tables: Tables, masterid: int) -> int:
+    """Cancels the buildsets that stock Buildbot would never finish; returns their number.
 
-    Stock Buildbot would never finish those, but an heir would, and might deploy what is years old.
+    An heir would finish them, and might deploy what is years old.
     """
     claimed = "select 1 from buildrequest_claims where brid = buildrequests.id and masterid != ?"
     _cancel(tables, "buildrequests", f"exists ({claimed})", masterid)
-    _free(tables)
-    stuck = f"+submitted_at < ? and {_HAS_NO_REQUEST}"
-    return _cancel(tables, "buildsets", stuck, time.time() - STUCK_S)
+    return _cancel(tables, "buildsets", _HAS_NO_REQUEST)
+
+
+def free(tables: Tables) -> None:
+    """Frees the requests, and cancels those that a ``Trigger`` awaited, since it runs again."""
+    is_awaited = """parent_buildid is not null and exists (
+        select 1 from buildrequests where buildsetid = buildsets.id and waited_for)"""
+    awaited = f"select id from buildsets where complete = 0 and {is_awaited}"
+    _cancel(tables, "buildrequests", f"buildsetid in ({awaited})")
+    _cancel(tables, "buildsets", is_awaited)
+    unfinished = "select id from buildrequests where complete = 0"
+    tables.run(f"delete from buildrequest_claims where brid in ({unfinished})")
 
 
 def drop(tables: Tables) -> None:
@@ -99,17 +106,6 @@ def _cancel(tables: Tables, table: str, where: str, *values: Any) -> int:
     statement = f"""update {table} set complete = 1, results = {CANCELLED}, complete_at = ?
         where complete = 0 and {where}"""
     return tables.db.execute(statement, (int(time.time()), *values)).rowcount
-
-
-def _free(tables: Tables) -> None:
-    """Frees the requests, and cancels those that a ``Trigger`` awaited, since it runs again."""
-    is_awaited = """parent_buildid is not null and exists (
-        select 1 from buildrequests where buildsetid = buildsets.id and waited_for)"""
-    awaited = f"select id from buildsets where complete = 0 and {is_awaited}"
-    _cancel(tables, "buildrequests", f"buildsetid in ({awaited})")
-    _cancel(tables, "buildsets", is_awaited)
-    unfinished = "select id from buildrequests where complete = 0"
-    tables.run(f"delete from buildrequest_claims where brid in ({unfinished})")
 
 
 def _set_schedulers(tables: Tables, checkpoint: Checkpoint) -> None:

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet import defer
+from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import plugins_in
@@ -17,7 +17,7 @@ from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.process import end_process
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates import lost_workers, web
-from holdfast.buildbot.gates.builds import Builds, Rules, running_builds
+from holdfast.buildbot.gates.builds import Builds, Rules
 from holdfast.buildbot.gates.locks import Locks
 from holdfast.buildbot.gates.ports import Ports
 from holdfast.buildbot.gates.services import Services
@@ -117,6 +117,8 @@ class Duties:
     def warnings(self) -> list[str]:
         """Says what is held back, for operators."""
         failed = [f"the service {name!r} has failed to start" for name in self._services.failures()]
+        failed += [f"cannot open the port {one}" for one in self._ports.failing()]
+        failed += self._schedulers.warnings()
         held = [*self._builds.warnings, *self._intake.warnings(), *self._interrupted.warnings()]
         return [*filter(None, [self.role.obstacle]), *failed, *held]
 
@@ -207,6 +209,8 @@ class Duties:
         await self._intake.collect(tenure)
         await tenure.checkpoint()
         await tenure.sweep()
+        if (failing := self._ports.failing()) and not self._workers.kept():
+            raise OSError(f"cannot open the port {failing[0]}")
 
     def pause(self) -> None:
         """Starts no build, and gives up the change sources."""
@@ -240,8 +244,11 @@ class Duties:
         """Empties the inbox, and tells the other masters that no checkpoint will follow."""
         await self._intake.collect(tenure, is_last=True)
         await tenure.finish(is_off=True)
-        await tenure.sweep()
         await self._board.put(board.ACTIVE, fence=0)
+        # A standby accepts hooks until it has seen the notice.
+        await task.deferLater(self._clock, IDLE_S)
+        await self._intake.collect(tenure, is_last=True)
+        await tenure.sweep()
 
     async def leave(self, *, keeps_work: bool) -> None:
         """Takes this master's database out of its site."""
@@ -268,7 +275,7 @@ class Duties:
 
     @property
     def _is_busy(self) -> bool:
-        has_builds = running_builds(self._master) or self._builds.is_starting
+        has_builds = self._steps.builds() or self._builds.is_starting
         has_work = has_builds or self._intake.in_hand or self._schedulers.is_busy
         return bool(has_work or self._master.initLock.locked)
 
@@ -277,7 +284,11 @@ class Duties:
         self.loop.wake()
 
     def _entries(self) -> dict[str, Any]:
-        return {**self._steps.entries(), **self._interrupted.entries()}
+        return {
+            **self._steps.entries(),
+            **self._interrupted.entries(),
+            **self._schedulers.entries(),
+        }
 
     async def _move(self, move: Any, *args: Any) -> Any:
         """Changes the rows, and tells the builders their ids. No reconfiguration may overlap."""

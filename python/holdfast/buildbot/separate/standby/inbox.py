@@ -56,9 +56,30 @@ class Inbox:
         if self._seconds() > began + POST_S:
             raise Refused("POST_TOO_SLOW", f"storing the push took more than {POST_S:g} s", {})
 
+    async def check_room(self, text: str) -> None:
+        """Raises ``LimitReached`` unless a push with this text fits twice into the quota.
+
+        A change that fills the cluster would stop all builds, also the one that frees its space.
+        """
+        sample = list(pack("0", {"text": text}).values()) * 2
+        # With this count, the record is never whole.
+        name = secrets.token_hex(8)
+        pieces = {f"{name}-{index:04}-9999": one for index, one in enumerate(sample)}
+        try:
+            await self._shelf.put(pieces, None)
+        finally:
+            await self._shelf.delete(list(pieces), None)
+
     async def pushes(self) -> list[Push]:
         """Returns the records to add and remove, oldest first. Void ones have no changes."""
         records, now = await self._shelf.records(), self._seconds()
+        if newest := max((one.revision for one in records if one.is_whole), default=0):
+            # A list has pages, so it may have missed an older push that arrived meanwhile.
+            records = [
+                one
+                for one in await self._shelf.records()
+                if one.revision <= newest or not one.is_whole
+            ]
         partial = [one.name for one in records if not one.is_whole]
         self._partial = {name: self._partial.get(name, now) for name in partial}
         found, self.warnings = [], []
@@ -72,9 +93,9 @@ class Inbox:
                 self.warnings = [f"a hook stays in the inbox: {error}"]
         return found
 
-    async def remove(self, pushes: list[Push], fence: Fence) -> None:
-        """Removes pushes that a checkpoint has."""
-        await self._shelf.delete([key for one in pushes for key in one.keys], fence)
+    async def remove(self, push: Push, fence: Fence) -> None:
+        """Removes a push that a checkpoint has."""
+        await self._shelf.delete(push.keys, fence)
 
     def _changes_in(self, record: Record) -> list[Change]:
         content = record.content()

@@ -28,8 +28,8 @@ from holdfast.buildbot.separate.standby import board, refusals
 from holdfast.buildbot.separate.standby.inbox import Change, Inbox, described
 from holdfast.buildbot.separate.standby.refusals import Refusal
 from holdfast.buildbot.separate.standby.role import State
-from holdfast.buildbot.separate.standby.shelf import Shelf
-from holdfast.errors import HoldfastError
+from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Shelf
+from holdfast.errors import HoldfastError, LimitReached
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,6 +48,7 @@ STALL_S = 4.0
 """After a longer stall of this master, the proxy may have sent later hooks to another one."""
 SOCKETS_S = 1.5
 """How long it then takes to read the hooks that have waited in the sockets, in seconds."""
+_NO_ROOM = "the Holdfast cluster cannot store this now, so nothing was changed"
 _UNCONFIRMED = "the Holdfast cluster has not confirmed this, so it may or may not be built"
 
 
@@ -80,7 +81,8 @@ class Intake:
         self._inboxes: dict[str, Inbox] = {}
         self._in_order = defer.DeferredLock()
         self._ticked_at, self._woke_at = math.inf, -math.inf
-        self._mail: object = None
+        self._mail: tuple[int, object] = (0, {})
+        """The claim and the notice for which the inbox was last emptied."""
         self.in_hand = 0
         """How many callers wait for their answer."""
         self._add = master.data.updates.addChange
@@ -129,10 +131,9 @@ class Intake:
                 if outage is not None:
                     raise outage
                 tenure.taken[push.name] += 1
-        if pushes:
             await tenure.checkpoint()
             with tenure.fenced() as (_, fence):
-                await inbox.remove(pushes, fence)
+                await inbox.remove(push, fence)
 
     async def _add_posted(self, change: Change) -> Exception | None:
         try:
@@ -149,19 +150,19 @@ class Intake:
         if self._role.state is State.OFF:
             return await add(*args, **kwargs)
         if push is None or push.is_over:
-            return await self._submit(lambda: self._add_change(add, *args, **kwargs))
+            return await self._submit([change], lambda: self._add_change(add, *args, **kwargs))
         push.changes.append(change)
         return await add(*args, **kwargs) if push.is_added else None
 
-    async def _submit(self, submit: Call) -> Any:
+    async def _submit(self, changes: list[Change], submit: Call) -> Any:
         """Calls a function that adds changes, and returns when the cluster has them all."""
         role, poll, is_old = self._role, adding.get(), await self._is_waking()
         with self._holding():
             async with self._in_order:
-                if role.tenure is not None and role.is_active and not (is_old and poll is None):
-                    # The checkpoint below meets the same error.
-                    with contextlib.suppress(HoldfastError):
-                        await self._collect(role.tenure)
+                if poll is not None:
+                    await self._make_way()
+                elif role.state is not State.OFF:
+                    await self._admit(changes, is_old=is_old)
                 if role.state is State.OFF:
                     return await submit()
                 if poll is not None and not role.is_active:
@@ -184,20 +185,48 @@ class Intake:
                 await self._confirm_poll(tenure, poll)
         return result
 
+    async def _make_way(self, hook: list[Change] | None = None) -> None:
+        """Empties the inbox, unless the claim ends first. Only a poll waits for room."""
+        role = self._role
+        while role.tenure is not None and role.is_active:
+            try:
+                return await self._collect(role.tenure)
+            except HoldfastError as error:
+                if hook is not None and isinstance(error, LimitReached):
+                    raise _refusal(hook, _NO_ROOM, error) from None
+            await task.deferLater(self._clock, PAUSE_S)
+        return None
+
+    async def _admit(self, changes: list[Change], *, is_old: bool) -> None:
+        """Refuses a hook that would overtake an earlier one, or fill the cluster."""
+        role, text = self._role, repr(changes)
+        if not is_old:
+            await self._make_way(changes)
+            if role.state is State.PAUSED and self._mail[1] != self._board.get(board.MAIL):
+                raise _refusal(changes, refusals.NOT_ACTIVE)
+        if len(text) > PIECE_BYTES and role.site is not None and role.state is not State.PAUSED:
+            try:
+                if role.tenure is not None:
+                    await role.tenure.checkpoint()
+                await self._inbox(role.site).check_room(text)
+            except HoldfastError as error:
+                raise _refusal(changes, _NO_ROOM, error) from None
+
     async def _post(self, changes: list[Change], *, is_old: bool) -> None:
         site, now = self._role.site, int(time.time())
+        if site is None:
+            raise _refusal(changes, "this master is not ready; holdfast status says why")
+        if is_old:
+            raise _refusal(changes, "this master has stalled, and later changes may be built")
+        dated = [{**one, "when_timestamp": one.get("when_timestamp") or now} for one in changes]
         try:
-            if site is None:
-                raise Refusal("this master is not ready; holdfast status says why")
-            if is_old:
-                raise Refusal("this master has stalled, and later changes may have been built")
-            dated = [{**one, "when_timestamp": one.get("when_timestamp") or now} for one in changes]
             await self._inbox(site).post(dated)
             await self._board.put(board.MAIL, id=secrets.token_hex(8))
-        except (HoldfastError, Refusal) as error:
-            for one in changes:
-                note(f"change {described(one)} is refused: {error}")
-            raise (error if isinstance(error, Refusal) else Refusal(_UNCONFIRMED)) from None
+        except HoldfastError as error:
+            raise _refusal(changes, _UNCONFIRMED, error) from None
+        if self._role.site is None:
+            # The standby may have been turned off meanwhile.
+            raise _refusal(changes, _UNCONFIRMED)
 
     async def _confirm(self, tenure: Tenure, work: list[str]) -> None:
         tenure.unconfirmed += work
@@ -247,3 +276,10 @@ class Intake:
             yield
         finally:
             self.in_hand -= 1
+
+
+def _refusal(changes: list[Change], answer: str, cause: Exception | None = None) -> Refusal:
+    """Only the log gets the cause, which names the nodes."""
+    for one in changes:
+        note(f"change {described(one)} is refused: {cause or answer}")
+    return Refusal(answer)

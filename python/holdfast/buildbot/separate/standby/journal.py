@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Unreadable, pack
+from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Unreadable, pack, text_of
 from holdfast.errors import LimitReached
 
 if TYPE_CHECKING:
@@ -38,9 +38,9 @@ class Journal:
         """The keys of the last base and of the records after it, by record."""
         self._garbage: list[str] = []
         self._written: Checkpoint | None = None
-        """None if the next record must be a base."""
-        self._spare_bytes = 0
-        """How much may be added before the differences outweigh their base."""
+        """What the chain holds; None without one."""
+        self._spare_bytes = -1
+        """How much may be added before the differences outweigh their base. Below 0, one is due."""
 
     async def read(self) -> Checkpoint:
         """Returns the last checkpoint, which is empty at a new site.
@@ -66,6 +66,7 @@ class Journal:
         except (KeyError, TypeError, ValueError) as error:
             raise Unreadable(f"a record is missing or damaged: {error!r}") from error
         self._garbage = [k for one in records if one.name not in self._chain for k in one.pieces]
+        self._written = found if contents else None
         return found
 
     async def write(self, checkpoint: Checkpoint, fence: Fence) -> None:
@@ -96,19 +97,17 @@ class Journal:
         name, old = f"{self._number:012x}", before or {}
         put = {key: one for key, one in now.items() if _differs(old.get(key), one)}
         follows = None if before is None else max(self._chain)
-        pieces = pack(name, {"follows": follows, "put": put, "gone": list(old.keys() - now.keys())})
-        written, self._written, self._garbage = self._written, None, list(pieces)
-        try:
-            await self._shelf.put(pieces, fence)
-        except LimitReached:
-            self._written = written
-            raise
+        gone = list(old.keys() - now.keys())
+        pieces = pack(name, {"follows": follows, "put": put, "gone": gone})
+        spare_bytes, self._spare_bytes, self._garbage = self._spare_bytes, -1, list(pieces)
+        await self._shelf.put(pieces, fence)
         self._written, self._garbage, size = now, [], sum(map(len, pieces.values()))
         if before is None:
             self._garbage = [key for keys in self._chain.values() for key in keys]
             self._chain, self._spare_bytes = {}, max(size, PIECE_BYTES)
         else:
-            self._spare_bytes -= size
+            # Only a base frees the space of what is gone.
+            self._spare_bytes = spare_bytes - size - len(text_of([old[key] for key in gone]))
         self._chain[name] = list(pieces)
 
 

@@ -31,8 +31,9 @@ def take(
     Without the last head, it founds a site on the database's own work.
     """
     if last is None:
-        if stuck := adopting.keep(tables, masterid):
+        if own.membership.site is None and (stuck := adopting.cancel_stuck(tables, masterid)):
             note(f"old buildsets that would never have ended are cancelled: {stuck:,}")
+        adopting.free(tables)
         head = founded(own)
         local.record(tables, replace(own.membership, founding=head.site))
         return head, {}
@@ -41,7 +42,7 @@ def take(
         adopting.adopt(tables, checkpoint, masterid)
     else:
         # upgrade-master has converted the rows from which the checkpoint was read.
-        adopting.keep(tables, masterid)
+        adopting.free(tables)
         checkpoint = {key: one for key, one in checkpoint.items() if not key.startswith("set/")}
     local.record(tables, Membership(last.site, master=own.name))
     return continued(last, own), checkpoint

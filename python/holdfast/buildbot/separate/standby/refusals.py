@@ -30,12 +30,12 @@ class Refusal(pb.Error):
 def install(
     master: BuildMaster, patches: Patches, submit: Call, stands_by: Callable[[], bool]
 ) -> None:
-    """Wraps the resources. ``submit`` gets a function that adds all changes of a hook."""
+    """Wraps the resources. ``submit`` gets a hook's changes, and a function that adds them."""
 
-    async def submit_push(stock: Call, resource: Any, *args: Any, **kwargs: Any) -> Any:
+    async def submit_push(stock: Call, resource: Any, changes: Any) -> Any:
         if resource.master is not master:
-            return await stock(resource, *args, **kwargs)
-        return await submit(lambda: stock(resource, *args, **kwargs))
+            return await stock(resource, changes)
+        return await submit(changes, lambda: stock(resource, changes))
 
     def decode(stock: Call, resource: Any, request: Any) -> Any:
         if resource.master is master and stands_by():

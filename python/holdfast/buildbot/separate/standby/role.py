@@ -104,15 +104,21 @@ class Role:
         self._outage_at = self._rest_until = self._wished_at = -math.inf
         self._ready_at = self._failing_at = self._chosen_at = math.inf
         self._rest_s = 0.0
+        self._attempted: Head | None = None
+        """The last checkpoint that this master has tried to adopt."""
         self._vacancy: tuple[object, float] = (None, 0.0)
         """The claim after which this master first found the role free, and when."""
         self._wish: tuple[object, float] = (None, -math.inf)
 
     @property
+    def has_claim(self) -> bool:
+        """Whether this master has the work and the claim, as far as it knows."""
+        return self.tenure is not None and self.tenure.has_claim
+
+    @property
     def is_active(self) -> bool:
         """Whether this master may work, as far as it knows."""
-        has_claim = self.tenure is not None and self.tenure.has_claim
-        return self.state is State.OFF or (self.state is State.ACTIVE and has_claim)
+        return self.state is State.OFF or (self.state is State.ACTIVE and self.has_claim)
 
     async def round(self) -> None:
         """Takes the next decision."""
@@ -127,7 +133,7 @@ class Role:
                 await self._serve(self.tenure)
             elif self.tenure is not None:
                 await self._pause(self.tenure)
-            elif self._now() >= self._rest_until:
+            elif self._now() >= self._rest_until or self._is_chosen():
                 await self._stand_by()
             self._failing_at = math.inf
         except ClaimLost:
@@ -222,7 +228,8 @@ class Role:
         return look
 
     async def _judge(self, look: Look) -> Verdict:
-        if look.damage:
+        has_failed = look.head is not None and look.head == self._attempted
+        if look.damage or (has_failed and self._is_chosen()):
             return Verdict.UNREADABLE
         outdated = self._board.get(board.OUTDATED).get("tenure")
         verdict = judge(look.head, look.own, look.cluster, outdated)
@@ -286,7 +293,7 @@ class Role:
 
     async def _take(self, look: Look, claim: Claim) -> None:
         """Adopts a checkpoint. Without a head, founds a site on this master's database."""
-        self._look = None
+        self._look, self._attempted = None, look.head
         tenure = await self._duties.adopt(look, claim)
         self._duties.remove_files()
         if self.is_stopping:
@@ -340,7 +347,7 @@ class Role:
         note(f"standby is off; the unfinished work stays with {owner}")
 
     async def _fail(self, error: Exception) -> None:
-        """Leaves the role to others if this master cannot use its database, or cannot adopt."""
+        """Leaves the role to others if this master cannot adopt, or use its database or ports."""
         now = self._now()
         if self._failing_at > now:
             self._failing_at = now
@@ -354,7 +361,8 @@ class Role:
         self._rest_until, self._ready_at = self._now() + self._rest_s, math.inf
         self.site, self._look = None, None
         self._say(
-            f"cannot take over: {cause_of(error)}. It tries again; twistd.log has the details"
+            f"cannot take over: {cause_of(error)}. It tries again; twistd.log has the details. If "
+            f"no master can adopt the checkpoint, {self._duties.how(KEEP)}"
         )
 
     def _say(self, obstacle: str | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from buildbot.schedulers.dependent import Dependent
@@ -28,6 +29,10 @@ REST_S = 0.5
 """How long a checkpoint waits for the schedulers, in seconds. That only makes repeats rare."""
 START_S = 10.0
 """How long a take-over waits for a scheduler, in seconds. The scheduler goes on afterwards."""
+HUNG_S = 120.0
+"""After this time with one change, a scheduler counts as hung, in seconds."""
+HANGS_MAX = 2
+"""A change is skipped when it has hung its scheduler in this many tenures."""
 
 
 class Schedulers:
@@ -42,6 +47,10 @@ class Schedulers:
         self._objects: frozenset[tuple[str, str]] = frozenset()
         self._changes: set[tuple[str, int]] = set()
         self._upstream: set[tuple[int, int]] = set()
+        self._oldest: dict[tuple[str, int], float] = {}
+        """Since when each scheduler has been at its oldest change."""
+        self._hangs: dict[str, int] = {}
+        """How often a change has hung a scheduler in earlier tenures, by ``CHANGE/SCHEDULER``."""
         self._calls = 0
         """How many updates are between their first write and their last message."""
         self._is_restless = False
@@ -67,6 +76,19 @@ class Schedulers:
         owed = _grouped(self._changes), _grouped(self._upstream)
         return Debts(self._objects, *owed, frozenset(firing))
 
+    def entries(self) -> Checkpoint:
+        """Returns what a checkpoint says about hung schedulers."""
+        hung = Counter(f"{changeid}/{name}" for name, changeid in self._hung())
+        return {"hangs": dict(hung + Counter(self._hangs))}
+
+    def warnings(self) -> list[str]:
+        """Names the hung schedulers."""
+        return [
+            f"the scheduler {name!r} has not finished with change {changeid} for {HUNG_S:g} s, so "
+            "later changes wait. Restart this master; a change that hangs twice is skipped"
+            for name, changeid in self._hung()
+        ]
+
     def inherit(self, checkpoint: Checkpoint) -> None:
         """Takes the debts of a checkpoint, and keeps the state of schedulers that are not here."""
         for where in part(checkpoint, "state"):
@@ -78,6 +100,14 @@ class Schedulers:
                 self._changes.update((name, one) for one in changeids)
             else:
                 note(f"this master has no scheduler {name!r} for the changes {changeids}")
+        self._oldest, self._hangs = {}, {}
+        for name, changeid in sorted(self._changes):
+            hangs = checkpoint["hangs"].get(f"{changeid}/{name}", 0)
+            if hangs >= HANGS_MAX:
+                note(f"the scheduler {name!r} skips change {changeid}, which keeps hanging it")
+                self._changes.remove((name, changeid))
+            elif hangs:
+                self._hangs[f"{changeid}/{name}"] = hangs
 
     async def open(self) -> None:
         """Activates the schedulers, and gives them the changes that they owe."""
@@ -107,6 +137,12 @@ class Schedulers:
         for changeid in owed:
             await adapter.checkpoints.deliver(scheduler, changeid)
             self._settle(scheduler, changeid)
+
+    def _hung(self) -> list[tuple[str, int]]:
+        now, owed = self._clock.seconds(), _grouped(self._changes) if self._is_open else {}
+        oldest = ((name, changeids[0]) for name, changeids in owed.items())
+        self._oldest = {one: self._oldest.get(one, now) for one in oldest}
+        return [one for one, since in self._oldest.items() if now >= since + HUNG_S]
 
     def _depth(self, scheduler: Any) -> int:
         seen = set()

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import sqlite3
+import weakref
 from collections import Counter
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot.process.build import Build
-from buildbot.process.buildstep import BuildStep, BuildStepCancelled
+from buildbot.process.buildstep import BuildStepCancelled
 from buildbot.process.results import CANCELLED, RETRY
 from buildbot.reporters.base import ReporterBase
 from buildbot.schedulers.triggerable import Triggerable
@@ -16,6 +18,7 @@ from buildbot.steps.master import MasterShellCommand
 from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld
 from holdfast.buildbot.core.stopping import stop_at_once
@@ -34,7 +37,6 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.adapter.gate import Call
-    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.separate.standby.journal import Checkpoint
     from holdfast.buildbot.separate.standby.local import Local
     from holdfast.buildbot.separate.standby.role import Role
@@ -47,12 +49,16 @@ class Steps:
         self._master, self._role, self._database = master, role, database
         self._starting: Counter[str] = Counter()
         """How many builds are about to take a number, by the id of their builder."""
+        self._guarded: weakref.WeakSet[Any] = weakref.WeakSet()
         self._reporting = defer.DeferredLock()
         self._footprints = Footprints(master, patches, lambda *_: self._insist(Tenure.checkpoint))
         patches.wrap(master.data.updates, adapter.checkpoints.ADD_BUILD, self._add_build)
         patches.wrap(Build, adapter.builds.START_STEP, self._next_step)
-        patches.wrap(BuildStep, adapter.checkpoints.BEFORE_RUN, self._before_run)
         patches.wrap(ReporterBase, adapter.checkpoints.REPORT, self._report)
+
+    def builds(self) -> set[Any]:
+        """Returns the builds, also those whose builder a reconfiguration has removed."""
+        return {*running_builds(self._master), *(one for one in self._guarded if not one.finished)}
 
     def entries(self) -> Checkpoint:
         """Returns what a checkpoint says about the builds, beyond their rows."""
@@ -72,8 +78,8 @@ class Steps:
     async def interrupt(self, why: str, is_starting: Callable[[], bool]) -> None:
         """Stops all builds, and returns when they have ended."""
         master, stopped = self._master, set()
-        while running_builds(master) or is_starting():
-            for build in running_builds(master):
+        while self.builds() or is_starting():
+            for build in self.builds():
                 if build not in stopped:
                     stopped.add(build)
                     is_awaited = any(map(adapter.distributor.is_awaited, build.requests))
@@ -125,13 +131,20 @@ class Steps:
                     return False
                 await task.deferLater(steady(self._master.reactor), PAUSE_S)
 
-    async def _add_build(self, add: Call, builderid: int, *args: Any, **kwargs: Any) -> Any:
+    async def _add_build(self, add: Call, builderid: int, buildrequestid: int) -> Any:
+        botmaster = self._master.botmaster
+        is_cancelled = functools.partial(
+            adapter.checkpoints.is_cancelled, botmaster, buildrequestid
+        )
         starting = Counter({str(builderid): 1})
         self._starting += starting
         try:
-            if not await self._insist(Tenure.checkpoint):
-                raise Withheld("this master is no longer active")
-            buildid, number = await add(builderid, *args, **kwargs)
+            if not await self._insist(Tenure.checkpoint, is_cancelled):
+                for build in self.builds() if is_cancelled() else ():
+                    if build.requests[0].id == buildrequestid:
+                        stop_at_once(build, "its request was cancelled", CANCELLED)
+                raise Withheld("no checkpoint has the build")
+            buildid, number = await add(builderid, buildrequestid)
         finally:
             self._starting -= starting
         if number <= self._database.numbers.get(builderid, 0):
@@ -140,31 +153,41 @@ class Steps:
 
     async def _next_step(self, start: Call, build: Any) -> Any:
         if build.master is self._master:
+            if build not in self._guarded:
+                self._guarded.add(build)
+                Patches().wrap(build, adapter.builds.NEXT_STEP, self._guard_step)
             await self._pause(lambda: build.stopped or not build.steps)
             if self._is_replaced and build.steps:
                 # Not even the steps with alwaysRun.
                 build.steps, build.results = [], RETRY
         return await start(build)
 
-    async def _before_run(self, prepare: Call, step: Any) -> Any:
+    def _guard_step(self, choose: Call) -> Any:
+        """On the step itself, because classes such as ``PyLint`` replace the method."""
+        step = choose()
+        if step is not None:
+            before_run = functools.partial(self._before_run, step)
+            Patches().wrap(step, adapter.checkpoints.BEFORE_RUN, before_run)
+        return step
+
+    async def _before_run(self, step: Any, prepare: Call) -> Any:
         async def prove(tenure: Tenure) -> None:
             name = f"build/{step.build.buildid}"
             if tenure.written["running"].get(name) != self._running().get(name):
                 await tenure.checkpoint()
             await tenure.prove()
 
-        prepared = await prepare(step)
-        if step.master is self._master:
-            was_stopped = step.stopped
-            if not await self._insist(prove, lambda: step.stopped) or step.stopped > was_stopped:
-                raise BuildStepCancelled
+        prepared, was_stopped = await prepare(), step.stopped
+        if not await self._insist(prove, lambda: step.stopped) or step.stopped != was_stopped:
+            raise BuildStepCancelled
         return prepared
 
     async def _report(self, report: Call, reporter: Any, key: Any, msg: Any) -> Any:
         """A master that may have been replaced must not overwrite the status of its heir."""
+        role = self._role
         if reporter.master is self._master:
             async with self._reporting:
-                await self._pause(lambda: self._role.state is State.CHANGING)
+                await self._pause(lambda: role.state is State.CHANGING and role.has_claim)
             if self._is_replaced:
                 return None
         return await report(reporter, key, msg)

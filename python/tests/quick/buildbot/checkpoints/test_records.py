@@ -65,14 +65,19 @@ def test_reader_sees_a_whole_checkpoint_after_any_failure(stored, monkeypatch):
 
 def test_large_changes_pass_through_a_small_quota():
     Reactor.start()
-    small = {**NO_ELECTIONS, "HOLDFAST_QUOTA_BYTES": "16MiB"}
+    small = {**NO_ELECTIONS, "HOLDFAST_QUOTA_BYTES": "4MiB"}
     with run_cluster(1, small) as cluster, cluster.client() as client:
         stored = Shelf(client.context, "journal")
-        writer, text = Journal(stored), secrets.token_urlsafe(1_500_000)
+        writer, text = Journal(stored), secrets.token_urlsafe(375_000)
         for nth in range(10):
             wait(writer.write, {str(nth - 1): text, str(nth): text}, None)
         with pytest.raises(LimitReached):
             wait(writer.write, dict.fromkeys("abcdefghi", text), None)
+        wait(writer.write, {"small": 1}, None)
+        # No second base fits beside this one.
+        wait(writer.write, large := dict.fromkeys("abcde", text), None)
+        writer = Journal(stored)
+        wait(writer.read), wait(writer.write, {**large, "heir": 1}, None)
         wait(writer.write, {"last": text}, None)
         assert list(read(stored)) == ["last"]
 
@@ -127,6 +132,7 @@ def test_inbox_gives_whole_pushes_of_its_own_cluster_in_order(stored, monkeypatc
         wait(own.post, [{"revision": "cut off"}])
     assert [one.changes for one in wait(own.pushes)] == [[], *pushes]
     for now, left in ((2 * inbox.POST_S, 2), (2 * inbox.POST_S + 1, 1)):  # noqa: B007
-        wait(own.remove, wait(own.pushes), None)
+        for push in wait(own.pushes):
+            wait(own.remove, push, None)
         assert len(wait(stored.records)) == left
     assert "needs a later release" in own.warnings[0]

@@ -300,6 +300,15 @@ def test_failing_or_unready_masters_leave_the_role_to_others(site):
     assert "disk is full" in b.role.obstacle
 
 
+def test_person_can_give_up_a_checkpoint_that_nobody_can_adopt(site):
+    cluster, a, b = site
+    b.error = KeyError("row")
+    cluster.kill(a)
+    assert (cluster.wait(600), KEEP in b.role.obstacle) == ([], True)
+    b.error, b.files = None, {KEEP}
+    assert (cluster.wait(), cluster.head.first) == (["b"], "b")
+
+
 def test_full_quota_is_named_and_moves_nothing(site):
     cluster, a, _ = site
     a.error = LimitReached("QUOTA", "the quota is used up")

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 from buildbot.process.results import CANCELLED, FAILURE, RETRY, SKIPPED, SUCCESS
-from buildbot.util import epoch2datetime
 
 from holdfast.buildbot.separate.standby import adopting, local, reading
 from holdfast.buildbot.separate.standby.reading import Debts
@@ -171,12 +170,12 @@ def test_merged_changes_stay_on_the_blame_list(a, monkeypatch, most, size, blame
 
 
 def test_first_master_cancels_what_stock_would_never_finish(a):
-    stuck, _, ended = (a.buildset("x", submitted_at=epoch2datetime(1)) for _ in range(3))
+    stuck, _, ended = (a.buildset("x") for _ in range(3))
     a.sql(f"insert into buildrequest_claims values ({stuck[0]}, 7, 1)")
-    for requests in (ended, a.buildset("x")):
-        a.build(*requests, "x", SUCCESS)
-    assert a.run(adopting.keep, 1) == 2
-    assert (a.waiting(), a.run(adopting.ripe)) == ([(2, "x")], [4])
+    a.build(*ended, "x", SUCCESS)
+    assert a.run(adopting.cancel_stuck, 1) == 2
+    a.adopt(a.read())
+    assert (a.waiting(), a.run(adopting.ripe)) == ([(2, "x")], [])
 
 
 def test_unknown_column_changes_nothing(a):

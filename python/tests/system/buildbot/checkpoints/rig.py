@@ -203,6 +203,8 @@ class Rig:
     def wait_idle(self, host):
         """Waits until a master has finished all work, and the cluster knows that."""
         settle = """
+            if 'Holdfast' not in master.config.services:
+                return True
             duties = master.service_manager.namedServices['Holdfast'].layout._duties
             if duties.role.tenure:
                 await duties.role.tenure.checkpoint()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import secrets
 import shlex
 import shutil
 import signal
@@ -13,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.buildbot.cut import CUT
-from tests.support.cluster import run_cluster, run_holdfast
+from tests.support.cluster import NO_ELECTIONS, run_cluster, run_holdfast
 
 from ..shared.farm import unpack_release
 from .rig import Rig
@@ -41,6 +42,23 @@ class Slow(AbstractLatentWorker):
 
 c['workers'].append(Slow('latent', 'secret'))
 next(one for one in c['builders'] if one.name == 'job').workernames = ['latent']
+"""
+CANCEL_WHILE_STORED = """
+    def add_build(**row):
+        del master.db.builds.addBuild
+        master.botmaster.maybe_cancel_in_progress_buildrequest(row['buildrequestid'], 'why')
+        return master.db.builds.addBuild(**row)
+    master.db.builds.addBuild = add_build
+"""
+UNAWARE = """
+from holdfast.buildbot.separate.standby import journal
+from holdfast.errors import StaleFence
+
+async def prove(self, fence):
+    raise StaleFence('STALE_FENCE', 'the lease has ended unnoticed')
+
+journal.Journal.prove = prove
+ShellCommand.addTestResultSets = lambda step: None
 """
 BOT = """
 from buildbot.schedulers.canceller import OldBuildCanceller
@@ -81,6 +99,7 @@ def poll(rig, host):
     [commit] = rig.repository.commit()
     assert host.post("/change_hook/poller", None)[0] == 200
     rig.wait_ended("job", commit)
+    rig.wait_idle(host)
     return commit
 
 
@@ -99,6 +118,12 @@ def test_push_waits_for_no_scheduler_and_survives_one_that_hangs(secured, new_ri
     # The button of a page that was open before the fail-over.
     assert b.control("forceschedulers/force", "force", revision="r", builderid=builderid)[0] == 200
     rig.wait_ended("tick", "r")
+
+    # Buildbot never ends a build whose request is cancelled while the build is being stored.
+    b.ask(CANCEL_WHILE_STORED)
+    assert b.push("job", "cancelled", "next") == 200
+    rig.wait_ended("job", "next")
+    assert rig.built("job", "cancelled") == []
 
     for settings in ({"standby": False}, {"is_stock": True}, {"lease": 20}):
         b.set(**settings).forget_log()
@@ -123,6 +148,46 @@ def test_hook_in_a_blocked_masters_socket_goes_before_the_inbox(new_rig):
         assert older.result() == 200
     rig.wait(lambda: len(rig.built("job")) == 2, "both are built")
     assert [one[1:3] for one in rig.steps("end", "job")] == [("old", "a"), ("new", "a")]
+
+
+@pytest.mark.full
+def test_step_needs_a_fenced_write_whatever_its_class(new_rig):
+    rig, a, _ = new_rig(UNAWARE)
+    a.start().wait_running().wait_log("has lost its claim")
+    assert rig.steps("begin") == []
+
+
+@pytest.mark.full
+def test_change_that_hangs_a_scheduler_twice_is_skipped(new_rig):
+    rig, a, _ = new_rig("import holdfast.buildbot.separate.standby.schedulers as s; s.HUNG_S = 2")
+    (a.path / "hang").touch()
+    assert a.run_as("active").push("hanging", "poison", "later") == 200
+    for is_last in (False, True):
+        rig.wait(lambda: a.ask(f"return {DUTIES}._schedulers.warnings()"), "a warning")
+        a.ask(f"await {DUTIES}.role.tenure.checkpoint()")
+        a.kill()
+        if is_last:
+            (a.path / "hang").unlink()
+        a.start().wait_running()
+    rig.wait_ended("job", "later")
+    assert rig.built("job") == ["later"]
+
+
+@pytest.mark.full
+def test_large_hooks_are_refused_before_they_fill_the_quota(site, tmp_path):
+    small = {**NO_ELECTIONS, "HOLDFAST_QUOTA_BYTES": "16MiB"}
+    with run_cluster(1, small) as cluster, Rig(site, tmp_path, cluster) as rig:
+        a, b = rig.start().hosts
+        rig.hold("job")
+        text = secrets.token_urlsafe(1_500_000)
+        answers = {str(n): rig.hosts[n % 2].push("job", str(n), comments=text) for n in range(10)}
+        assert set(answers.values()) == {200, 503}
+        a.kill()
+        b.wait_role("active"), rig.release(), rig.wait_idle(b)
+        assert sorted(set(rig.built("job"))) == [one for one in answers if answers[one] == 200]
+        for nth in range(10):
+            assert b.push("job", f"again-{nth}", comments=text) == 200
+            rig.wait_idle(b)
 
 
 @pytest.mark.full
@@ -159,7 +224,7 @@ def test_restored_cluster_replays_nothing(new_rig, tmp_path):
 
 @pytest.mark.full
 def test_restart_during_an_outage_keeps_hooks_and_cancellations(new_rig):
-    rig, a, _ = new_rig(BOT, lease=4)
+    rig, a, _ = new_rig(BOT, lease=4, build_grace=40)
     a.run_as("active")
     rig.wait_ended("tick", "None")
     rig.hold("merge")
@@ -251,7 +316,12 @@ def test_from_stock_and_back_without_the_cluster(new_rig):
     rig.hold("job")
     assert a.set(is_stock=True).start().wait_running().push("job", "first", "second") == 200
     rig.wait_begun("job", "first")
+    assert a.push("job", "stuck") == 200
+    rig.wait(lambda: a.sql("select 1 from buildrequests where id = 4"), "its request")
     a.kill()
+    with contextlib.closing(sqlite3.connect(a.path / "state.sqlite")) as db, db:
+        db.execute("insert into masters values (9, 'former:/srv', 'hash', 0, 1)")
+        db.execute("insert into buildrequest_claims values (4, 9, 1)")
     a.set().run_as("active")
     with (
         sqlite3.connect(a.path / "state.sqlite") as db,
