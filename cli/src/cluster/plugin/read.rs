@@ -37,12 +37,12 @@ pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> 
     let reading = async { masters(client, &cluster_masters.list().await?).await };
     let (masters, recorded) =
         tokio::join!(timeout(within, reading), timeout(within, cluster_sources.list(None, None)));
-    let masters = masters.ok()?.ok()?;
+    let mut masters = masters.ok()?.ok()?;
     let Ok(Ok(recorded)) = recorded else {
         return Some(Report { masters, sources: Vec::new(), has_all_polls: false });
     };
     let (recorded, mut polls) = (owners(&recorded), Polls::new());
-    let reading = find_polls(client, &masters, &recorded, QUICK_PAGES_MAX, &mut polls);
+    let reading = find_polls(client, &mut masters, &recorded, QUICK_PAGES_MAX, &mut polls);
     let has_all_polls = matches!(timeout(within, reading).await, Ok(Ok(())));
     let sources = plugin::sources(&masters, &recorded, polls);
     Some(Report { masters, sources, has_all_polls })
@@ -74,9 +74,9 @@ pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],
 ) -> Result<Vec<SourceReport>, Error> {
-    let masters = masters(client, &client.masters().list().await?).await?;
+    let mut masters = masters(client, &client.masters().list().await?).await?;
     let (recorded, mut polls) = (owners(recorded), Polls::new());
-    find_polls(client, &masters, &recorded, THOROUGH_PAGES_MAX, &mut polls).await?;
+    find_polls(client, &mut masters, &recorded, THOROUGH_PAGES_MAX, &mut polls).await?;
     Ok(plugin::sources(&masters, &recorded, polls))
 }
 
@@ -88,7 +88,7 @@ fn owners(sources: &[ChangeSource]) -> Recorded<'_> {
 /// Reads the poll records of change sources, both those known by name and those found by scanning the objects.
 async fn find_polls(
     client: &Client,
-    masters: &[MasterReport],
+    masters: &mut [MasterReport],
     recorded: &Recorded<'_>,
     pages_max: usize,
     polls: &mut Polls,
@@ -101,12 +101,12 @@ async fn find_polls(
         if !is_complete {
             names.extend(known);
         }
-        return read_polls(client, names, polls).await;
+        return read_polls(client, masters, names, polls).await;
     }
     let search = search_polls(client, if has_shared { pages_max } else { 0 });
-    let (read, found) = tokio::join!(read_polls(client, known.clone(), polls), search);
+    let (read, found) = tokio::join!(read_polls(client, masters, known.clone(), polls), search);
     read?;
-    read_polls(client, &found?.names - &known, polls).await
+    read_polls(client, masters, &found?.names - &known, polls).await
 }
 
 /// The change sources whose poll records a scan has found.
@@ -134,15 +134,14 @@ async fn search_polls(client: &Client, pages_max: usize) -> Result<Search, Error
 /// Reads the poll records for `names`. Adds each to `polls` at once, so a caller that times out keeps partial results.
 async fn read_polls(
     client: &Client,
+    masters: &mut [MasterReport],
     names: BTreeSet<String>,
     polls: &mut Polls,
 ) -> Result<(), Error> {
     read_each(client, POLL_CLASS, &[POLL_KEY], names, |name, items| {
-        if let Some(poll) =
-            items.first().and_then(|item| Poll::parse(&item.bytes, item.mod_revision))
-        {
-            polls.insert(name, poll);
-        }
+        let Some(item) = items.first() else { return };
+        plugin::note_failures(masters, &name, &item.bytes);
+        polls.extend(Poll::parse(&item.bytes, item.mod_revision).map(|poll| (name, poll)));
     })
     .await
 }

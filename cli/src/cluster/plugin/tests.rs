@@ -324,3 +324,61 @@ b: x\nwaits
     let said = status_text(&report(masters, &[], Polls::new()));
     assert!(said.starts_with(expected), "{said}");
 }
+
+// B10 D14
+#[test]
+fn masters_with_a_database_each_have_roles_too() {
+    let [active, standby, unready] = [Some("active"), Some("standby"), None]
+        .map(|role| json!({ "layout": "separate", "standby": true, "role": role, "workers": 1 }));
+    assert_eq!(checks(&[(LEASE, &active), (LEASE, &standby)]), "");
+    assert_eq!(checks(&[(LEASE, &active), (LEASE, &unready)]), "no-spare m0");
+    assert_eq!(checks(&[(LEASE, &unready), (LEASE, &unready)]), "no-master m0 m1");
+    let plain = json!({ "layout": "separate" });
+    assert_eq!(
+        checks(&[(LEASE, &active), (LEASE, &standby), (LEASE, &plain)]),
+        "competing-master m2"
+    );
+}
+
+// B10 D14
+#[test]
+fn the_claim_of_the_role_is_no_change_source() {
+    let status =
+        json!({ "layout": "separate", "role": "active", "change_sources": ["git", "svn"] });
+    for holder in [Some("a"), None] {
+        let mut active = master("a", LEASE, Some(status.clone()));
+        active.claims = 2;
+        let recorded = [("git", Some("a")), ("svn", None), ("holdfast:active", holder)];
+        let report = report(vec![active], &recorded, Polls::new());
+        let sites = report.sites();
+        assert_eq!(plugin::site::count_sources(&sites, &report.sources), (1, 2));
+        assert_eq!((sites[0].sources.owned, &*text::owns(&report.masters[0])), (1, "1"));
+        assert!(report.sources.iter().all(|source| !source.is_shared));
+    }
+}
+
+#[test]
+fn three_failed_polls_of_a_configured_source_give_a_warning() {
+    let failing = |lease, sources: &[String], failures: u32, error: &str| {
+        let status =
+            json!({ "layout": "separate", "configured": { "change_sources": numbered("s", 9) } });
+        let mut masters = vec![master("a", lease, Some(status))];
+        let record = json!({ "failures": failures, "error": error }).to_string();
+        sources
+            .iter()
+            .for_each(|name| plugin::note_failures(&mut masters, name, record.as_bytes()));
+        let (report, mut object) = (report(masters, &[], Polls::new()), json!({}));
+        super::json::add_to_status(&mut object, Some(&report));
+        (status_text(&report), object["buildbot"]["polls_failing"].take())
+    };
+    let one = numbered("s", 1);
+    let (said, names) = failing(LEASE, &one, 3, "a: no\ngit");
+    assert!(said.contains(r#"the last 3 polls have failed ("a: no\ngit") for s000"#), "{said}");
+    assert_eq!(names, json!(one));
+    assert_eq!(failing(LEASE, &one, 2, "").1, json!([]));
+    assert_eq!(failing(None, &one, 3, "").1, json!([]));
+    assert_eq!(failing(LEASE, &numbered("removed", 1), 3, "").1, json!([]));
+    assert_eq!(failing(LEASE, &one, 3, &"é".repeat(201)).0.matches('é').count(), 200);
+    assert!(!failing(LEASE, &numbered("s", 5), 3, "").0.contains("also"));
+    assert!(failing(LEASE, &numbered("s", 6), 3, "").0.contains("polls also fail for s005\n"));
+}

@@ -18,6 +18,7 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use records::Failing;
 pub(crate) use records::Status;
 pub use records::{
     Drain, IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, Role, STATUS_KEY,
@@ -48,6 +49,8 @@ pub struct MasterReport {
     /// The plug-in's explanation of why the master owns no change source.
     pub idle: Option<String>,
     status: Option<Status>,
+    /// The failing change sources that this master has configured; see [`note_failures`].
+    failing: BTreeMap<String, Failing>,
 }
 
 /// The status of one change source, whether the masters share one database or each have their own.
@@ -78,7 +81,7 @@ impl Report {
 impl MasterReport {
     /// Creates the report of a master whose plug-in has stored nothing.
     pub const fn new(name: String, lease: Option<u64>, claims: u32) -> Self {
-        Self { name, lease, claims, idle: None, status: None }
+        Self { name, lease, claims, idle: None, status: None, failing: BTreeMap::new() }
     }
 
     /// Fills in the report from the raw values that the plug-in stored under [`IDLE_KEY`] and [`STATUS_KEY`].
@@ -114,7 +117,14 @@ impl MasterReport {
 
     /// The change sources that the master listed last, even if the master's lease has since ended.
     fn last_change_sources(&self) -> Option<&[String]> {
-        self.status.as_ref()?.running.change_sources.as_deref()
+        let status = self.status.as_ref().filter(|status| status.layout != Layout::Separate)?;
+        status.running.change_sources.as_deref()
+    }
+
+    /// The master's claims in the cluster, without that of its role.
+    fn claimed_sources(&self) -> u32 {
+        let has_role = self.layout() == Some(Layout::Separate) && self.role() == Some(Role::Active);
+        self.claims.saturating_sub(has_role.into())
     }
 
     /// The id of the database that the master shares.
@@ -170,6 +180,17 @@ pub fn skipped<'a>(masters: impl IntoIterator<Item = &'a MasterReport>) -> Optio
     current.filter_map(|status| status.skipped.as_ref()).max_by_key(|skipped| skipped.count)
 }
 
+/// If the raw poll record of `source` says that its polls fail, notes that on the live masters that configure it.
+pub fn note_failures(masters: &mut [MasterReport], source: &str, stored: &[u8]) {
+    let Some(failing) = Failing::parse(stored) else { return };
+    for master in masters {
+        let configured = master.current().and_then(|it| it.configured.change_sources.as_deref());
+        if may_list(configured.unwrap_or_default(), source) {
+            master.failing.insert(source.to_owned(), failing.clone());
+        }
+    }
+}
+
 /// The change sources that are recorded in the cluster or listed by a master.
 pub fn source_names(masters: &[MasterReport], recorded: &Recorded<'_>) -> BTreeSet<String> {
     let listed = masters.iter().filter_map(MasterReport::last_change_sources).flatten();
@@ -200,7 +221,7 @@ pub fn sources(
         let claimant = record.copied().flatten();
         // During a handover, two masters briefly report the source as theirs. Prefer the one that polled last.
         let lister = writer
-            .filter(|writer| may_run(writer, &name))
+            .filter(|writer| may_list(writer.change_sources().unwrap_or_default(), &name))
             .map(|writer| writer.name.as_str())
             .or_else(|| listed_by.get(name.as_str()).copied());
         let master = claimant.or(lister);
@@ -214,9 +235,8 @@ pub fn sources(
     names.into_iter().map(describe).collect()
 }
 
-/// Whether a master lists a change source as active, or has a truncated list that may omit the source.
-fn may_run(master: &MasterReport, source: &str) -> bool {
-    let names = master.change_sources().unwrap_or_default();
+/// Whether a master's list has a change source, or is truncated and may omit it.
+fn may_list(names: &[String], source: &str) -> bool {
     names.len() >= NAMES_MAX || names.iter().any(|name| name == source)
 }
 

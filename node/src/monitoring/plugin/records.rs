@@ -21,6 +21,13 @@ pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
 /// The key under which a change source's object stores the [`Poll`] record.
 pub const POLL_KEY: &str = "poll";
 
+/// With a database each, masters with `standby=True` claim their role as a change source of this name.
+pub(super) const ROLE_SOURCE: &str = "holdfast:active";
+
+/// A change source is failing after this many failed polls in a row. Fewer are common when a forge restarts.
+const FAILURES_MIN: u32 = 3;
+/// The plug-in cuts the error of a poll to this many characters.
+const ERROR_CHARS_MAX: usize = 200;
 /// The plug-in reports at most this many schedulers, and this many change sources, for each master.
 pub const NAMES_MAX: usize = 1000;
 /// How many skipped changes are named. A broken scheduler skips every change.
@@ -44,7 +51,7 @@ pub enum Layout {
 pub(crate) struct Status {
     /// Where the master keeps its claims.
     pub(super) layout: Layout,
-    /// What the master runs. Reported only if the masters share a database.
+    /// What the master runs. Reported only if the masters share a database, or have roles.
     pub(super) running: Services,
     /// What its `master.cfg` has.
     pub(super) configured: Services,
@@ -57,6 +64,8 @@ pub(crate) struct Status {
     /// The ids of the masters that the database has not forgotten.
     pub(super) known_ids: Vec<u64>,
     pub(super) role: Option<Role>,
+    /// Whether the master has `standby=True`. It has no role while it starts, stops or cannot stand by.
+    pub(super) takes_roles: bool,
     /// A digest of the configuration. Only a master with a role reports it.
     pub(super) configuration: Option<String>,
     /// How many workers are connected.
@@ -141,6 +150,15 @@ pub struct Poll {
     pub revision: u64,
 }
 
+/// The part of a poll record that says that the last polls have failed.
+#[derive(Debug, Clone)]
+pub(super) struct Failing {
+    /// How many in a row, on all masters together.
+    pub(super) count: u32,
+    /// The last error, which begins with the master's name.
+    pub(super) error: String,
+}
+
 impl Layout {
     /// The name used in text and JSON.
     pub const fn name(self) -> &'static str {
@@ -155,6 +173,9 @@ impl Layout {
 impl Status {
     pub(crate) fn parse(stored: &[u8]) -> Self {
         let record: Value = serde_json::from_slice(stored).unwrap_or_default();
+        let role = [Role::Active, Role::Standby, Role::Draining]
+            .into_iter()
+            .find(|role| record["role"] == role.name());
         Self {
             layout: match record["layout"].as_str() {
                 Some("shared") => Layout::Shared,
@@ -168,9 +189,8 @@ impl Status {
             site: name(&record["site"]),
             id: record["id"].as_u64(),
             known_ids: items(&record["known_ids"]).filter_map(Value::as_u64).collect(),
-            role: [Role::Active, Role::Standby, Role::Draining]
-                .into_iter()
-                .find(|role| record["role"] == role.name()),
+            role,
+            takes_roles: role.is_some() || record["standby"] == true,
             configuration: name(&record["configuration"]),
             workers: count(&record["workers"]),
             only_forces: record["is_scheduling"] == false,
@@ -247,6 +267,15 @@ impl Poll {
             limit: seconds(&record["limit"]),
             revision,
         })
+    }
+}
+
+impl Failing {
+    pub(super) fn parse(stored: &[u8]) -> Option<Self> {
+        let record: Value = serde_json::from_slice(stored).ok()?;
+        let count = count(&record["failures"]).filter(|count| *count >= FAILURES_MIN)?;
+        let error = record["error"].as_str().unwrap_or_default();
+        Some(Self { count, error: error.chars().take(ERROR_CHARS_MAX).collect() })
     }
 }
 

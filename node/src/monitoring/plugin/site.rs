@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::records::{Services, Status};
+use super::records::{Failing, ROLE_SOURCE, Services, Status};
 use super::{Layout, MasterReport, NAMES_MAX, Role, SourceReport};
 
 /// One site. Its lists hold names.
@@ -33,12 +33,13 @@ pub struct Site {
     pub competing: Vec<String>,
     /// The change sources.
     pub sources: Coverage,
-    /// The schedulers. Masters with a database each do not share them, and report none.
+    /// The schedulers. Masters with a database each report them only if they have roles.
     pub schedulers: Coverage,
     /// How many polls are overdue.
     pub polls_overdue: usize,
     /// How many changes the schedulers have skipped.
     pub skipped: usize,
+    pub(super) failing: BTreeMap<String, Failing>,
     /// Whether the masters have listed all change sources that they configure.
     knows_all_sources: bool,
 }
@@ -67,6 +68,13 @@ type Kind = fn(&Services) -> Option<&Vec<String>>;
 const SCHEDULERS: Kind = |services| services.schedulers.as_ref();
 const SOURCES: Kind = |services| services.change_sources.as_ref();
 
+impl Site {
+    /// The change sources whose last polls have failed.
+    pub(crate) fn polls_failing(&self) -> impl Iterator<Item = &String> {
+        self.failing.keys()
+    }
+}
+
 /// The sites of a namespace, sorted by id.
 pub fn sites<'a>(
     masters: &[MasterReport],
@@ -82,7 +90,9 @@ pub fn sites<'a>(
 pub fn lacks_owner(sites: &[Site], source: &SourceReport) -> bool {
     let may_miss =
         |site: &Site| !site.knows_all_sources || site.sources.unowned.contains(&source.name);
-    source.master.is_none() && (sites.is_empty() || sites.iter().any(may_miss))
+    source.master.is_none()
+        && source.name != ROLE_SOURCE
+        && (sites.is_empty() || sites.iter().any(may_miss))
 }
 
 /// Counts the change sources of a namespace that have an owner, and all that need one.
@@ -90,7 +100,8 @@ pub fn count_sources<'a>(
     sites: &[Site],
     sources: impl IntoIterator<Item = &'a SourceReport>,
 ) -> (usize, usize) {
-    let needed = sources.into_iter().filter(|it| it.master.is_some() || lacks_owner(sites, it));
+    let sources = sources.into_iter().filter(|it| it.name != ROLE_SOURCE);
+    let needed = sources.filter(|it| it.master.is_some() || lacks_owner(sites, it));
     needed.fold((0, 0), |(owned, all), it| (owned + usize::from(it.master.is_some()), all + 1))
 }
 
@@ -130,17 +141,20 @@ impl<'a> Members<'a> {
     }
 
     fn site(&self, sources: &[&SourceReport]) -> Site {
-        let has_roles = self.all().any(|(_, status)| status.role.is_some());
-        let has_workers = |status: &Status| status.workers.is_some_and(|count| count > 0);
+        let has_roles = self.all().any(|(_, status)| status.takes_roles);
+        // A master with its own database and no role does not report its workers, and builds in any case.
+        let builds = |it: &Status| {
+            it.layout == Layout::Separate || it.workers.is_some_and(|count| count > 0)
+        };
         // Beside masters with a role, a master with neither role nor workers only serves pages.
         let active = self.alive_where(|it| match it.role {
             Some(role) => role == Role::Active,
-            None => !has_roles || has_workers(it),
+            None => !has_roles || (!it.takes_roles && builds(it)),
         });
         let stands_by = |status: &Status| status.role == Some(Role::Standby);
         let takes_work = |it: &Status| {
             let runs = |kind: Kind| kind(&it.running).is_some_and(|names| !names.is_empty());
-            has_workers(it) || runs(SOURCES) || (runs(SCHEDULERS) && !it.only_forces)
+            builds(it) || runs(SOURCES) || (runs(SCHEDULERS) && !it.only_forces)
         };
         let (holder, alive) = (self.role_holder(), self.alive_where(|_| true));
         let overdue = sources.iter().filter(|source| source.overdue_since_unix_ms().is_some());
@@ -154,8 +168,7 @@ impl<'a> Members<'a> {
                 let wanted = holder.and_then(|holder| holder.configuration.as_ref());
                 stands_by(it) && wanted.zip(it.configuration.as_ref()).is_some_and(|(a, b)| a != b)
             }),
-            competing: self
-                .alive_where(|it| holder.is_some() && it.role.is_none() && takes_work(it)),
+            competing: self.alive_where(|it| holder.is_some() && !it.takes_roles && takes_work(it)),
             sources: match self.layout {
                 Layout::Separate => self.claimed(sources),
                 Layout::Shared | Layout::Unknown => self.listed(SOURCES),
@@ -164,6 +177,7 @@ impl<'a> Members<'a> {
             polls_overdue: pollers.filter(|master| alive.contains(master)).count(),
             skipped: super::skipped(self.alive.iter().map(|(report, _)| *report))
                 .map_or(0, |it| it.count as usize),
+            failing: self.alive.iter().flat_map(|(report, _)| report.failing.clone()).collect(),
             knows_all_sources: self.all().all(|(_, it)| {
                 SOURCES(&it.configured).is_some_and(|names| names.len() < NAMES_MAX)
             }),
@@ -188,8 +202,7 @@ impl<'a> Members<'a> {
     /// What should run. Of the masters with a role, only the active one counts: the others differ during an upgrade.
     fn expected(&self, kind: Kind) -> BTreeSet<&'a String> {
         let holder = self.role_holder();
-        let others =
-            self.all().map(|(_, it)| it).filter(|it| holder.is_none() || it.role.is_none());
+        let others = self.all().map(|(_, it)| it).filter(|it| holder.is_none() || !it.takes_roles);
         others
             .chain(holder)
             .filter_map(|it| kind(&it.configured).or(kind(&it.running)))
@@ -215,7 +228,7 @@ impl<'a> Members<'a> {
         let unowned =
             sources.iter().filter(|it| it.master.is_none() && expected.contains(&it.name));
         Coverage {
-            owned: self.alive.iter().map(|(report, _)| report.claims as usize).sum(),
+            owned: self.alive.iter().map(|(report, _)| report.claimed_sources() as usize).sum(),
             unowned: unowned.map(|source| source.name.clone()).collect(),
         }
     }

@@ -20,10 +20,10 @@ const OBJECT_PAGES_MAX: usize = 20;
 pub(crate) fn all_sites(state: &State) -> Result<Vec<(String, Site)>, Fault> {
     let mut found = Vec::new();
     for namespace in masters::namespaces(state, NAMESPACES_MAX)? {
-        let masters = reports(state, &namespace)?;
+        let mut masters = reports(state, &namespace)?;
         let records =
             find_records(state, &namespace, site::expected_sources(&masters, Layout::Separate))?;
-        let sources = sources(state, &namespace, &masters, &records, None)?;
+        let sources = sources(state, &namespace, &mut masters, &records, None)?;
         found.extend(
             site::sites(&masters, &sources).into_iter().map(|site| (namespace.clone(), site)),
         );
@@ -33,9 +33,9 @@ pub(crate) fn all_sites(state: &State) -> Result<Vec<(String, Site)>, Fault> {
 
 /// All masters and change sources of a namespace.
 pub(crate) fn namespace(state: &State, namespace: &str) -> Result<Report, Fault> {
-    let (masters, records) =
+    let (mut masters, records) =
         (reports(state, namespace)?, changesources::list(state, namespace, None, None)?);
-    let sources = sources(state, namespace, &masters, &records, None)?;
+    let sources = sources(state, namespace, &mut masters, &records, None)?;
     Ok(Report { masters, sources, has_all_polls: true })
 }
 
@@ -45,10 +45,11 @@ pub(crate) fn reports(state: &State, namespace: &str) -> Result<Vec<MasterReport
 }
 
 /// The change sources in `records` and those that the masters report, sorted by name; or `only` the one of this name.
+/// Notes their failing polls in `masters`.
 pub(crate) fn sources(
     state: &State,
     namespace: &str,
-    masters: &[MasterReport],
+    masters: &mut [MasterReport],
     records: &[ChangeSource],
     only: Option<&str>,
 ) -> Result<Vec<SourceReport>, Fault> {
@@ -63,8 +64,9 @@ pub(crate) fn sources(
     recorded.extend(owners(&others));
     let mut polls = Polls::new();
     for name in names {
-        let found = value(state, namespace, POLL_CLASS, &name, POLL_KEY)?;
-        let poll = found.and_then(|it| Poll::parse(it.value, it.mod_revision));
+        let Some(found) = value(state, namespace, POLL_CLASS, &name, POLL_KEY)? else { continue };
+        super::note_failures(masters, &name, found.value);
+        let poll = Poll::parse(found.value, found.mod_revision);
         polls.extend(poll.map(|poll| (name, poll)));
     }
     let mut sources = super::sources(masters, &recorded, polls);

@@ -79,7 +79,7 @@ pub fn waits(report: &MasterReport, now: Duration) -> Vec<String> {
 /// Formats the number of change sources that a master runs. Works with both shared and separate databases.
 pub fn owns(report: &MasterReport) -> String {
     let shared = report.change_sources().filter(|names| !names.is_empty());
-    shared.map_or_else(|| report.claims.to_string(), count)
+    shared.map_or_else(|| report.claimed_sources().to_string(), count)
 }
 
 /// Formats the number of names. Appends "+" if the plug-in may have truncated the list.

@@ -1,6 +1,8 @@
 //! What an operator should know about a site's masters and owners, with the remedies.
 
+use super::records::Failing;
 use super::site::{Coverage, Site};
+use super::text::WARNINGS_MAX;
 use crate::monitoring::words::counted;
 
 /// Something that is wrong with a site.
@@ -57,8 +59,24 @@ impl Site {
                 help: "set standby=True there, or remove them from that master's configuration",
             },
         ];
+        warnings.extend(self.failing_polls());
         warnings.retain(|warning| !warning.names.is_empty());
         warnings
+    }
+
+    /// A warning for each of the first failing change sources, and one for the rest.
+    fn failing_polls(&self) -> impl Iterator<Item = Warning> {
+        let first =
+            self.failing.iter().take(WARNINGS_MAX).map(|(name, Failing { count, error })| {
+                (format!("the last {count} polls have failed ({error:?}) for"), vec![name.clone()])
+            });
+        let rest = self.polls_failing().skip(WARNINGS_MAX).cloned().collect();
+        first.chain([("polls also fail for".to_owned(), rest)]).map(|(what, names)| Warning {
+            check: "failing-polls",
+            what,
+            names,
+            help: "read the master's twistd.log, and check the repository and the poller's directory",
+        })
     }
 }
 

@@ -75,11 +75,13 @@ fn buildbot(report: &Report) -> Value {
     let skipped = plugin::skipped(&report.masters);
     let newest = skipped.iter().flat_map(|skipped| &skipped.newest);
     let newest = newest.map(|skip| json!({ "scheduler": skip.scheduler, "what": skip.what }));
+    let sites = report.sites();
     json!({
-        "sites": report.sites().iter().map(site).collect::<Vec<_>>(),
+        "sites": sites.iter().map(site).collect::<Vec<_>>(),
         "masters": masters.collect::<Vec<_>>(),
         "changesources": sources.map(source).collect::<Vec<_>>(),
         "polls_overdue": overdue.map(|s| &s.name).collect::<Vec<_>>(),
+        "polls_failing": sites.iter().flat_map(Site::polls_failing).collect::<Vec<_>>(),
         "polls_complete": report.has_all_polls,
         "skipped_changes": skipped.map_or(0, |skipped| skipped.count),
         "skipped_newest": newest.collect::<Vec<_>>(),

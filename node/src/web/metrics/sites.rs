@@ -26,5 +26,8 @@ pub(super) fn write(sites: &[(String, Site)], page: &mut Page<'_>) -> fmt::Resul
         it.schedulers.unowned.len()
     })?;
     gauge("polls_overdue", "Polls that have run longer than their limit", |it| it.polls_overdue)?;
+    gauge("polls_failing", "Change sources whose last three polls have failed", |it| {
+        it.polls_failing().count()
+    })?;
     gauge("skipped_changes", "Changes that schedulers have skipped", |it| it.skipped)
 }

@@ -95,8 +95,8 @@ impl Inventory {
         let (read_at, reader) = (runtime::now(), Reader { state, namespace });
         let masters = masters::list(state, namespace)?;
         let reports = masters.iter().map(|master| stored::report(state, namespace, master));
-        let reports = reports.collect::<Result<Vec<_>, _>>()?;
-        let mut sources = reader.sources(&reports)?;
+        let mut reports = reports.collect::<Result<Vec<_>, _>>()?;
+        let mut sources = reader.sources(&mut reports)?;
         let sites = site::sites(&reports, sources.iter().map(|source| &source.report));
         let warnings = sites.iter().flat_map(Site::warnings).collect();
         sources.sort_by_key(|Source { report, .. }| {
@@ -119,7 +119,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// The change sources, sorted by name.
-    fn sources(&self, masters: &[MasterReport]) -> Result<Vec<Source>, Fault> {
+    fn sources(&self, masters: &mut [MasterReport]) -> Result<Vec<Source>, Fault> {
         let records = changesources::list(self.state, self.namespace, None, None)?;
         let reports = stored::sources(self.state, self.namespace, masters, &records, None)?;
         let records: BTreeMap<&str, &ChangeSource> =

@@ -48,9 +48,9 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
             Some(name) => Vec::from_iter(find_source(&call, state, name)?),
             None => call.checked(page.take(changesources::after(state, &call.namespace, after)))?,
         };
-        let masters = call.checked(stored::reports(state, &call.namespace))?;
+        let mut masters = call.checked(stored::reports(state, &call.namespace))?;
         let reports =
-            call.checked(stored::sources(state, &call.namespace, &masters, &found, name))?;
+            call.checked(stored::sources(state, &call.namespace, &mut masters, &found, name))?;
         // These sources have no id to page by, so the first page has them all.
         let shared = reports.iter().filter(|report| report.is_shared && after == 0);
         let shared = Value::from_iter(shared.map(schema::plugin::source));
@@ -121,8 +121,8 @@ fn not_holder(cause: String, help: &'static str) -> Error {
 async fn is_shared(call: &Call, state: &State, name: &str) -> Result<bool> {
     let (state, namespace, name) = (state.clone(), call.namespace.clone(), name.to_owned());
     let read = LISTS.run(async move {
-        let masters = stored::reports(&state, &namespace)?;
-        stored::sources(&state, &namespace, &masters, &[], Some(&name))
+        let mut masters = stored::reports(&state, &namespace)?;
+        stored::sources(&state, &namespace, &mut masters, &[], Some(&name))
     });
     let found = call.checked(runtime::until(call.deadline(), read).await.transpose())?;
     Ok(found.iter().flatten().any(|source| source.is_shared))
