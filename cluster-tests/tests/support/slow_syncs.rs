@@ -1,5 +1,6 @@
 //! Delays the syncs of chosen nodes, through a library that they load at their start.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -36,16 +37,18 @@ pub(crate) struct SlowSyncs(TempDir);
 
 impl SlowSyncs {
     /// Starts three nodes whose syncs are not delayed yet.
-    pub(crate) async fn start(mut options: Options) -> anyhow::Result<(SlowSyncs, Cluster)> {
+    pub(crate) async fn start(options: Options) -> anyhow::Result<(SlowSyncs, Cluster)> {
+        SlowSyncs::start_nodes(3, options).await
+    }
+
+    /// Like [`SlowSyncs::start`], for any number of nodes.
+    pub(crate) async fn start_nodes(
+        size: usize,
+        mut options: Options,
+    ) -> anyhow::Result<(SlowSyncs, Cluster)> {
         let dir = tempfile::tempdir()?;
-        let [source, library] = ["slow.c", "slow.so"].map(|name| dir.path().join(name));
-        std::fs::write(&source, SOURCE)?;
-        let define = format!("-DDIR=\"{}\"", dir.path().display());
-        let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", &define, "-o"]).args([&library, &source]);
-        ensure!(cc.status()?.success(), "cc");
-        options.env.push(("LD_PRELOAD".to_owned(), library.display().to_string()));
-        Ok((SlowSyncs(dir), Cluster::start(3, options).await?))
+        options.env.push(preload(SOURCE, dir.path())?);
+        Ok((SlowSyncs(dir), Cluster::start(size, options).await?))
     }
 
     /// Sets the delay of a node, in steps of 100 ms. A restart ends it.
@@ -69,4 +72,15 @@ impl SlowSyncs {
         }
         Ok(())
     }
+}
+
+/// Compiles C code in `dir`, which the code knows as `DIR`. Returns the environment variable that loads the library.
+pub(crate) fn preload(code: &str, dir: &Path) -> anyhow::Result<(String, String)> {
+    let [source, library] = ["preload.c", "preload.so"].map(|name| dir.join(name));
+    std::fs::write(&source, code)?;
+    let define = format!("-DDIR=\"{}\"", dir.display());
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", &define, "-o"]).args([&library, &source]);
+    ensure!(cc.status()?.success(), "cc");
+    Ok(("LD_PRELOAD".to_owned(), library.display().to_string()))
 }

@@ -79,9 +79,8 @@ pub(crate) fn install(
     let vote = Vote::new(last.leader_id.term, node_id);
     durable(|done| log.save_vote(codec::encode(&vote).to_vec(), done))?;
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))?;
-    store.shutdown();
     log.shutdown();
-    Ok(())
+    store.stop()
 }
 
 fn taken(dir: &Path, identity: &Identity) -> ServeError {

@@ -154,8 +154,8 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
             Some(error)
         }
     };
-    running.stop(servers).await;
-    cause.map_or(Ok(()), Err)
+    let stopped = running.stop(servers).await;
+    cause.map_or(stopped, Err)
 }
 
 fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<DataDir, ServeError> {
@@ -234,7 +234,8 @@ impl Running {
         Ok(Running { node, timeline })
     }
 
-    async fn stop(self, mut servers: Servers) {
+    /// Fails if the disk has failed, which may happen as late as the last sync.
+    async fn stop(self, mut servers: Servers) -> Result<(), ServeError> {
         let node = &self.node;
         hand_over(node).await;
         node.applied.end_watches();
@@ -246,16 +247,18 @@ impl Running {
         }
         let (log, store) = (node.log.clone(), node.store.clone());
         let (roster, timeline) = (Arc::clone(node.peers.roster()), self.timeline.clone());
-        runtime::blocking(move || {
-            store.stop();
+        let stopped = runtime::blocking(move || {
+            let stopped = store.stop();
             log.shutdown();
             timeline.store();
             if let Err(error) = roster.save_logs() {
                 tracing::warn!("cannot write HEARD: {error}");
             }
+            stopped
         })
         .await;
         tracing::info!("stopped");
+        stopped.map_err(|error| ServeError::stopped(node, &error.to_string()))
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) const LARGE_BODY_BYTES: usize = limits::SMALL_CHUNK_BYTES_MAX;
 pub(crate) const BALLAST_BYTES: u64 = 64 * MIB;
 /// The limit for each of the log's two parts, before and after the newest snapshot.
 pub(crate) const LOG_BYTES_MAX: u64 = 128 * MIB;
+/// The limit for the changes that wait for the state's writer.
+pub(crate) const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Room for the log's next file, and for the entries that are already on their way.
 pub(crate) const LOG_LEAVES: u64 = LOG_FILE_BYTES + 4 * MIB;
 pub(crate) const LARGE_REQUEST_LEAVES: u64 = LOG_LEAVES + 4 * MIB;
@@ -52,6 +54,11 @@ const WASTE_MIN: u64 = 32 * MIB;
 /// The space for a checkpoint that writes some bytes, and removes some bytes of bodies.
 pub(crate) fn checkpoint(written: u64, removed: u64) -> u64 {
     WRITTEN_TIMES * written + REMOVED_TIMES * removed + SEGMENT_BYTES
+}
+
+/// The space that counts as used while changes of this size wait for the state's writer.
+pub(crate) fn queued(bytes: u64) -> u64 {
+    SETTLED_TIMES * bytes
 }
 
 /// The space that `count` rows of `bytes` in all take in a new generation.
@@ -83,14 +90,14 @@ pub(crate) fn rewrite_above(generation: u64, room: u64) -> u64 {
 }
 
 /// The space that a node needs for a quota of which `body_bytes` are bodies: a wasteful database, its new generation,
-/// the rows that are overwritten during that copy, the log, the ballast and the floor.
+/// the rows that are overwritten during that copy, the writer's queue, the log, the ballast and the floor.
 pub(crate) fn for_quota(quota_bytes: u64, body_bytes: u64, floor_bytes: u64) -> u64 {
     // No disk is that large, and the sums below cannot overflow.
     let quota_bytes = quota_bytes.min(u64::MAX >> 4);
     let body_bytes = body_bytes.min(quota_bytes);
     let row_bytes = quota_bytes - body_bytes;
     let new = generation(row_bytes, 0, body_bytes);
-    let state = wasteful(new) + new + row_bytes;
+    let state = wasteful(new) + new + row_bytes + queued(QUEUE_BYTES_MAX as u64);
     let log = 2 * (LOG_BYTES_MAX + LOG_FILE_BYTES);
     (state + log + BALLAST_BYTES).saturating_add(floor_bytes.max(STATE_LEAVES))
 }

@@ -17,14 +17,14 @@
 use std::ffi::{c_int, c_long, c_uint};
 use std::fs::{self, File};
 use std::io;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::StoreError;
+use super::{StoreError, panics};
 
 static FAILED: OnceLock<String> = OnceLock::new();
 /// Number of syncs made by sled.
@@ -163,11 +163,42 @@ pub fn prove(dir: &Path) -> Result<(), StoreError> {
 fn flush_scratch(path: &Path) -> io::Result<u64> {
     let config = sled::Config::new().path(path).segment_size(1 << 16).flush_every_ms(None);
     // Use a small cache. With the default of 1 GiB, sled logs an error in a container that has less memory.
-    let db = config.cache_capacity(1 << 20).open().map_err(io::Error::from)?;
+    let db = config.cache_capacity(1 << 20).open().map(Sled::new).map_err(io::Error::from)?;
     let before = CALLS.load(Ordering::SeqCst);
     db.insert(b"proof", b"this row must be synced").map_err(io::Error::from)?;
     db.flush().map_err(io::Error::from)?;
     Ok(CALLS.load(Ordering::SeqCst) - before)
+}
+
+/// An open sled database. sled 0.34.7 syncs when it closes, and panics if that fails. Dropping this value records such
+/// a failure like that of any other sync.
+pub(super) struct Sled(Option<sled::Db>);
+
+impl Sled {
+    pub(super) fn new(db: sled::Db) -> Sled {
+        Sled(Some(db))
+    }
+}
+
+impl Deref for Sled {
+    type Target = sled::Db;
+
+    fn deref(&self) -> &sled::Db {
+        self.0.as_ref().expect("only `drop` takes it")
+    }
+}
+
+impl Drop for Sled {
+    fn drop(&mut self) {
+        if let Err(text) = panics::catch(|| drop(self.0.take())) {
+            // The panic's text has the error in its debug form: `Os { code: 5, … }`.
+            let code = text
+                .split_once("code: ")
+                .and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
+            let error = code.map_or_else(|| io::Error::other(text), io::Error::from_raw_os_error);
+            record("the closing sync of a database", &error);
+        }
+    }
 }
 
 /// Makes a file's data durable, along with the metadata needed to find it, but not its timestamps.

@@ -1,5 +1,6 @@
 //! Disks that lose power, fill up, hang or damage their files.
 
+mod closing;
 mod damage;
 mod damaged_body;
 mod damaged_voter;

@@ -70,6 +70,8 @@ pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
         log::take_over(dir, applied_index)?;
     }
     drop(building.finish(applied_index).map_err(StoreError::io("write", &path))?);
+    // Closing the new database has synced it once more.
+    dir.fault().check().map_err(StoreError::io("close", &path))?;
     let log = if log_format == LogFormat::None { log_format } else { LogFormat::Files };
     dir.set_layout(|layout| *layout = Layout { log, generation: generation + 1, format: FORMAT })
         .map_err(StoreError::io("write CURRENT in", dir.path()))?;

@@ -6,40 +6,24 @@
 //!
 //! Damage is found only when a body is read, and is forgotten at a restart.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
-use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
 use super::bodies::Hash;
-use crate::store::{StoreError, locked};
+use crate::store::{StoreError, locked, panics};
 
 /// Maximum number of damaged bodies to remember. If more are damaged, the whole disk is suspect.
 const KNOWN_MAX: usize = 4096;
-
-thread_local! {
-    static IS_LOADING: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Whether a panic on this thread will be caught and reported as damage. A panic hook must ignore such a panic.
-pub fn is_panic_expected() -> bool {
-    IS_LOADING.get()
-}
 
 /// Runs `load`, which opens the databases in `path`. If sled panics on damaged data, returns an error instead.
 pub(crate) fn loading<T>(
     path: &Path,
     load: impl FnOnce() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
-    IS_LOADING.set(true);
-    let loaded = panic::catch_unwind(AssertUnwindSafe(load));
-    IS_LOADING.set(false);
-    loaded.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
-        let cause = format!("reading it has panicked: {}", text.lines().next().unwrap_or_default());
+    panics::catch(load).unwrap_or_else(|text| {
+        let cause = format!("reading it has panicked: {text}");
         Err(StoreError::Corrupt { path: path.to_owned(), cause })
     })
 }

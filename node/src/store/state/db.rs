@@ -9,6 +9,7 @@
 //! - *Creating.* sled syncs neither its `conf` nor any directory, so [`Db::create`] syncs them.
 //! - *Reading back.* After a failed sync, the page cache may hold rows that will never reach the disk. So opening a
 //!   database first drops the cached pages. After `kill -9`, rows may not be synced yet. So opening ends with a sync.
+//! - *Closing.* sled panics if its last sync fails. [`sync::Sled`] turns that into a fault.
 //! - *Hanging.* If a write fails on one of sled's own threads, a flush may wait forever. A watch thread checks for such
 //!   errors.
 //!
@@ -70,7 +71,7 @@ impl Changes {
 
 /// An open database: its default tree, and the handles needed to sync it.
 pub(crate) struct Db {
-    tree: sled::Db,
+    tree: sync::Sled,
     /// Our own handle to the data file. The handle stays open, because the kernel reports a failed write-back once to
     /// each open handle.
     file: File,
@@ -123,7 +124,7 @@ impl Db {
             .segment_size(sizes.segment)
             .flush_every_ms(None)
             .cache_capacity(sizes.cache);
-        let tree = open_recovering(path, &config)?;
+        let tree = sync::Sled::new(open_recovering(path, &config)?);
         let data = path.join("db");
         let file =
             File::options().write(true).open(&data).map_err(StoreError::io("open", &data))?;
@@ -235,7 +236,7 @@ impl Drop for Db {
     fn drop(&mut self) {
         if self.fault.text().is_some() {
             // After a fault, leak the database: closing it would make sled write again, with an unknown result on disk.
-            std::mem::forget(self.tree.clone());
+            std::mem::forget(sled::Db::clone(&self.tree));
         }
     }
 }

@@ -41,7 +41,7 @@ use std::time::Duration;
 use super::pins::Pins;
 use super::queue::{LOOK_EVERY, Queue, Thread, finish_all};
 use super::room::{Reservation, Room};
-use super::space::Work;
+use super::space::{QUEUE_BYTES_MAX, Work};
 use super::{DataDir, Done, StoreError, legacy, locked};
 use bodies::{BodyChange, Hash};
 use building::Building;
@@ -54,8 +54,6 @@ use rows::LARGE_BYTES;
 use table::Row;
 use writer::Writer;
 
-/// Maximum size of the writer's queue in bytes, where each byte of a body counts `BODY_WEIGHT` times.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// In the queue's size, one body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is
 /// cheap. Queued bodies take extra memory, so the weight makes a few bodies fill the queue.
 const BODY_WEIGHT: usize = 8;
@@ -371,9 +369,12 @@ impl StateStore {
     }
 
     /// Like [`StateStore::shutdown`], but drops a backlog of more than one checkpoint. The log has its entries.
-    pub(crate) fn stop(&self) {
+    /// Also closes the database, and fails if its last sync or any earlier one has failed.
+    pub(crate) fn stop(&self) -> io::Result<()> {
         self.0.shared.is_stopping.store(true, Ordering::Relaxed);
         self.shutdown();
+        self.0.shared.readable.close();
+        self.0.shared.dir.fault().check()
     }
 
     /// Writes a final checkpoint, if it fits, and ends the thread. Later calls fail. Blocks.

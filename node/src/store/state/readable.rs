@@ -13,7 +13,7 @@ pub(super) struct Readable(Mutex<Inner>);
 struct Inner {
     /// Bodies that no checkpoint has written yet, each with the applied index at which it was most recently added.
     waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
-    /// The current generation first, followed by older ones that may still have readers.
+    /// The current generation first, followed by older ones that may still have readers. Empty once closed.
     stores: Vec<Arc<Bodies>>,
     /// Bodies that were still waiting when their generation was replaced. They stay until it has no readers.
     unwritten: HashMap<Hash, Arc<[u8]>>,
@@ -69,6 +69,13 @@ impl Readable {
         }
     }
 
+    /// Lets go of all databases. Each closes when its last read ends.
+    pub(super) fn close(&self) {
+        let stores = std::mem::take(&mut locked(&self.0).stores);
+        // Outside the lock, because closing waits for the disk.
+        drop(stores);
+    }
+
     /// Reads a body and verifies its hash; `None` if no source has it.
     pub(super) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
         let stores = {
@@ -79,6 +86,9 @@ impl Readable {
             }
             inner.stores.clone()
         };
+        if stores.is_empty() {
+            return Err(io::Error::other("the state store is closed"));
+        }
         // A body that is damaged in one generation may be intact in another.
         let mut damaged = None;
         for bodies in stores {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::{Barrier, mpsc};
 use std::time::Instant;
 
 use super::*;
@@ -186,8 +186,29 @@ fn a_stop_writes_a_few_changes_but_no_backlog() {
         }));
         held.recv().expect("a checkpoint");
         (0..3).for_each(|_| bench.write(0..rows, Some(1), &[]));
-        bench.store.stop();
+        bench.store.stop().expect("stop");
+        assert!(bench.store.body(&body(1).0).is_err() && bench.store.damaged().is_empty());
         drop(bench);
         assert_eq!(Bench::open(temp.path()).index, stored_index);
     }
+}
+
+#[test]
+fn a_replaced_generation_is_removed_inside_a_backlog() {
+    let temp = tempfile::tempdir().expect("a directory");
+    let mut bench = Bench::open(temp.path());
+    let new = bench.store.build().and_then(|new| new.finish(0)).expect("a generation");
+    // The callback holds the writer until the whole backlog is queued.
+    let queued = Arc::new(Barrier::new(2));
+    let holds = Arc::clone(&queued);
+    bench.store.sync(Box::new(move |_| (0..2).for_each(|_| _ = holds.wait())));
+    queued.wait();
+    bench.store.0.shared.submit(Job::Swap(Box::new(new), Box::new(|done| done.expect("swap"))));
+    // This one runs at the checkpoint of the first large write.
+    let (old, (tell, exists)) = (temp.path().join("state-1"), mpsc::channel());
+    assert!(old.exists());
+    bench.store.sync(Box::new(move |_| tell.send(old.exists()).expect("the test waits")));
+    (0..2).for_each(|_| bench.write(0..5_000, Some(1), &[]));
+    queued.wait();
+    assert_eq!(exists.recv(), Ok(false));
 }

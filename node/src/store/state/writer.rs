@@ -114,6 +114,7 @@ impl Writer {
             self.checkpoint_if_due(is_closed)?;
             self.remove_unread()?;
             self.finish_rewrite()?;
+            self.remove_retired();
             let keeps =
                 self.removals_wait || (self.put_off.is_some() && self.pending.removes_bodies());
             self.shared.keeps_removed_bodies.store(keeps, Ordering::Relaxed);
@@ -167,6 +168,8 @@ impl Writer {
                 Job::Mend(hash, bytes, done) => done(self.mend(&hash, &bytes)),
                 Job::Rewrite(state, terms) => self.begin_rewrite(state, terms)?,
             }
+            // A backlog can last until the next rewrite, and the disk is sized for two generations.
+            self.remove_retired();
         }
         Ok(true)
     }
@@ -287,7 +290,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes marked bodies and retired generations that have no readers left.
+    /// Removes marked bodies that have no readers left.
     fn remove_unread(&mut self) -> io::Result<()> {
         let pins = &self.shared.pins;
         let most = match self.marked.order.is_empty() {
@@ -300,8 +303,13 @@ impl Writer {
         if !unread.is_empty() {
             self.generation.bodies.remove(&unread)?;
         }
+        Ok(())
+    }
+
+    /// Removes retired generations that have no readers left.
+    fn remove_retired(&mut self) {
         while let Some(Retired { bodies, unread_from, .. }) = self.retired.front()
-            && pins.are_behind(*unread_from)
+            && self.shared.pins.are_behind(*unread_from)
         {
             self.shared.readable.forget(bodies);
             // Keep the generation while a read in progress holds a reference to it.
@@ -312,7 +320,6 @@ impl Writer {
             self.retired.pop_front();
             discard(&path);
         }
-        Ok(())
     }
 
     fn mend(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {

@@ -105,7 +105,7 @@ impl Node {
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
         // Read the unwritten size first. Bytes written before `statvfs` runs are then counted twice instead of missed.
-        let unwritten = self.store.unsynced_bytes() * space::SETTLED_TIMES;
+        let unwritten = space::queued(self.store.unsynced_bytes());
         let (path, store) = (self.dir.path().to_owned(), self.store.clone());
         let look = runtime::blocking(move || {
             let found = store.room().lend_to_log().and_then(|()| Ok(rustix::fs::statvfs(&path)?));

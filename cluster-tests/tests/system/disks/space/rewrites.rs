@@ -88,7 +88,7 @@ async fn filled(file_system: FileSystem, values: u8, objects: u8) -> anyhow::Res
     let [rows, bodies] = [values + 2, objects].map(|count| u64::from(count) * MIB);
     let own = if matches!(file_system, FileSystem::Ext4) { EXT4_OWN_BYTES } else { 0 };
     // A nearly full quota would raise an alarm.
-    let (disk, quota) = (4 * rows + bodies + 373 * MIB + FLOOR + own, 2 * (rows + bodies));
+    let (disk, quota) = (4 * rows + bodies + 437 * MIB + FLOOR + own, 2 * (rows + bodies));
     let plan = Plan {
         nodes: 1,
         file_system,
