@@ -48,6 +48,8 @@ pub enum Plant {
     TargetNotChecked,
     /// A node keeps taking part in the cluster after it has lost data, even if it runs on an older copy of its disk.
     ForgetfulGoesOn,
+    /// A leader without a quorum keeps sending heartbeats to followers that could elect another leader.
+    FollowersKept,
 }
 
 thread_local! {

@@ -13,13 +13,14 @@ use holdfast_proto::peer::forward_response::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
+use super::leadership::{Lead, Leader};
 use super::propose::{Attempt, Failed, NotProposed};
 use super::quota::NoRoom;
 use crate::monitoring::words::millis;
 use crate::raft::network::{ForwardStream, Peers};
 use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, watch};
 
 /// Limits on the forwarded requests that await an answer. Further requests are refused as overloaded. The byte limit is
 /// large enough for 256 values of maximum length.
@@ -51,9 +52,13 @@ struct Owed {
 }
 
 impl Forwarder {
-    pub(crate) fn start(peers: Peers, tasks: &runtime::Tasks) -> Forwarder {
+    pub(crate) fn start(
+        peers: Peers,
+        lead: watch::Receiver<Lead>,
+        tasks: &runtime::Tasks,
+    ) -> Forwarder {
         let (queue, outgoing) = mpsc::channel(IN_FLIGHT.calls_max);
-        tasks.spawn(run(peers, outgoing));
+        tasks.spawn(run(peers, lead, outgoing));
         Forwarder { queue, admission: AdmissionQueue::new(IN_FLIGHT) }
     }
 
@@ -93,7 +98,7 @@ struct OpenStream {
     owed: BTreeMap<u64, Owed>,
 }
 
-async fn run(peers: Peers, mut queue: mpsc::Receiver<Outgoing>) {
+async fn run(peers: Peers, mut lead: watch::Receiver<Lead>, mut queue: mpsc::Receiver<Outgoing>) {
     let mut stream: Option<OpenStream> = None;
     let mut next_id = 0_u64;
     loop {
@@ -108,7 +113,7 @@ async fn run(peers: Peers, mut queue: mpsc::Receiver<Outgoing>) {
             Step::Send(None) => return,
             Step::Send(Some(outgoing)) => {
                 next_id += 1;
-                send(&peers, &mut stream, next_id, outgoing).await;
+                send(&peers, &mut lead, &mut stream, next_id, outgoing).await;
             }
             Step::Answer(Ok(response)) => {
                 let open = stream.as_mut().expect("an answer comes from an open stream");
@@ -127,7 +132,13 @@ enum Step {
     Answer(Result<peer::ForwardResponse, PeerError>),
 }
 
-async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing: Outgoing) {
+async fn send(
+    peers: &Peers,
+    lead: &mut watch::Receiver<Lead>,
+    stream: &mut Option<OpenStream>,
+    id: u64,
+    outgoing: Outgoing,
+) {
     // The caller may have stopped waiting, for example because it found a new leader. Skip such a request, because
     // contacting the old leader for it would delay the requests behind it.
     if outgoing.owed.answer.is_closed() {
@@ -136,25 +147,49 @@ async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing:
     if let Some(old) = stream.take_if(|open| open.leader != outgoing.leader) {
         break_off(old, "the leader has changed");
     }
-    if stream.is_none() {
-        match open(peers, outgoing.leader).await {
-            Ok(opened) => *stream = Some(opened),
-            Err(message) => {
-                let failed = Failed::NotProposed { reason: NotProposed::NotLeader, message };
-                // Ignore a caller that has stopped waiting: its request was never sent to the leader.
-                let _ = outgoing.owed.answer.send(Err(failed));
-                return;
-            }
+    let Outgoing { leader, request, timeout_ms, owed } = outgoing;
+    let request = peer::ForwardRequest { id, request, timeout_ms };
+    // A leader that is cut off takes nothing, and the requests for its successor wait behind this one.
+    let passed = runtime::select! {
+        passed = pass(peers, stream, leader, request) => passed,
+        () = replaced(lead, leader) => Err("the leader has changed".to_owned()),
+    };
+    match passed {
+        Ok(open) => drop(open.owed.insert(id, owed)),
+        Err(message) => {
+            let failed = Failed::NotProposed { reason: NotProposed::NotLeader, message };
+            // Ignore a caller that has stopped waiting: its request was never sent to the leader.
+            let _ = owed.answer.send(Err(failed));
         }
     }
-    let open = stream.as_mut().expect("it was opened above");
-    let Outgoing { request, timeout_ms, owed, .. } = outgoing;
-    open.owed.insert(id, owed);
-    let request = peer::ForwardRequest { id, request, timeout_ms };
+}
+
+/// Passes a request to the stream, which it opens if necessary. If this fails or is cancelled, nothing was sent.
+async fn pass<'a>(
+    peers: &Peers,
+    stream: &'a mut Option<OpenStream>,
+    leader: u64,
+    request: peer::ForwardRequest,
+) -> Result<&'a mut OpenStream, String> {
+    const BROKE: &str = "the stream to the leader broke";
+    let open = match stream {
+        Some(open) => open,
+        None => stream.insert(open(peers, leader).await?),
+    };
     if open.requests.send(request).await.is_err() {
-        let broken = stream.take().expect("it was open above");
-        break_off(broken, "the stream to the leader broke");
+        break_off(stream.take().expect("it was open above"), BROKE);
     }
+    stream.as_mut().ok_or_else(|| BROKE.to_owned())
+}
+
+/// Waits until a node other than `leader` leads, or this node stops.
+async fn replaced(lead: &mut watch::Receiver<Lead>, leader: u64) {
+    let is_replaced = |lead: &Lead| match lead.leader {
+        Leader::None => false,
+        Leader::Me(_) => true,
+        Leader::Other(id) => id != leader,
+    };
+    drop(lead.wait_for(is_replaced).await);
 }
 
 async fn open(peers: &Peers, leader: u64) -> Result<OpenStream, String> {

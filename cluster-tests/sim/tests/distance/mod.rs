@@ -191,3 +191,41 @@ fn a_restarted_follower_votes_without_waiting_for_its_old_leader() {
         });
     }
 }
+
+fn cut_off(world: &World, id: u64) {
+    for other in world.ids() {
+        world.cut(id, other);
+        world.cut(other, id);
+    }
+}
+
+// Regression: the answers that a cut had held back counted as distance, and put off the next election.
+#[test]
+fn fail_overs_in_a_row_stay_quick() {
+    story(3, async |world| {
+        for round in 0..100 {
+            let (leader, _) = settled_leader(world).await;
+            cut_off(world, leader);
+            let took = work(world, leader % 3 + 1).await;
+            assert!(took < ms(2_300), "round {round}: {took:?}");
+            sim::sleep(ms(round % 3 * 500)).await;
+            world.heal();
+            work(world, leader).await;
+        }
+    });
+}
+
+// Regression: the forwarding task went on opening its stream to the old leader until the timeout.
+#[test]
+fn a_write_for_a_leader_that_is_cut_off_goes_to_its_successor_at_once() {
+    for nth in 0..2 {
+        story(3, async |world| {
+            let (leader, _) = settled_leader(world).await;
+            place(world, &[leader], FARTHEST);
+            sim::sleep(ms(4_000)).await;
+            cut_off(world, leader);
+            let took = work(world, (leader + nth) % 3 + 1).await;
+            assert!(took < 4 * FARTHEST + ms(700), "{took:?}");
+        });
+    }
+}

@@ -7,4 +7,5 @@ mod hand_over;
 mod history;
 mod partition;
 mod quiet;
+mod slow_majority;
 mod storm;

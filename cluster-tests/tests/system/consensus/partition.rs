@@ -38,7 +38,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     let state = cluster.client().state();
     let object = state.get_object_id("partition", "Test").await?;
     let (mut took, mut healed) = (Vec::new(), Vec::new());
-    for round in 0..scale(10, 2) {
+    for round in 0..scale(30, 2) {
         let key = format!("key-{round}");
         state.set(object, &key, "\"before\"").await?;
         let (old, cut) = cut_leader(&cluster, Cluster::partition).await?;
@@ -67,8 +67,42 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     report("leader cut off: heal to its first linearizable read", &healed);
     // Allow more time than after a kill: a partition closes no connection, so every wait has to time out.
     ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
+    ensure!(took.worst() < bound(millis(2_300)), "{took}");
     ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
     cluster.finish().await
+}
+
+/// Regression: the leader's heartbeats kept its last follower from voting for as long as the cut lasted.
+// N17
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_keeps_one_follower_is_replaced() -> anyhow::Result<()> {
+    for size in scale(vec![4, 5], vec![4]) {
+        let cluster =
+            Cluster::start(size, Options { network: true, ..Options::electing() }).await?;
+        let state = cluster.client().state();
+        let object = state.get_object_id("partition", "Test").await?;
+        if size == 5 {
+            cluster.kill(cluster.follower().await?);
+        }
+        let (_, cut) = cut_leader(&cluster, |cluster, leader| {
+            let lost = cluster.running().into_iter().filter(|index| *index != leader[0]).skip(1);
+            let id = |index| index as u64 + 1;
+            let groups = [[id(leader[0])].into(), lost.map(id).collect()];
+            cluster.network().change(|rules| rules.partition(&groups));
+        })
+        .await?;
+        state.set(object, "key", "1").await?;
+        let took = cut.elapsed();
+        report(
+            &format!("leader of {size} keeps one follower: cut to first write"),
+            format!("{took:?}"),
+        );
+        ensure!(took < bound(Duration::from_secs(5)), "{took:?}");
+        state.get(object, "key").await?.context("an acknowledged write is gone")?;
+        cluster.heal();
+        cluster.finish().await?;
+    }
+    Ok(())
 }
 
 /// A leader whose outgoing messages are lost is replaced, although it still receives messages from the other nodes.

@@ -78,9 +78,17 @@ impl Distances {
         locked(&self.0).get(&node).cloned()
     }
 
+    /// Whether `node` has answered a call within `near` and the time of two round trips.
+    pub(crate) fn has_answered_within(&self, node: u64, near: Duration) -> bool {
+        let limit = near + self.trips(node, 2);
+        let is_recent =
+            |link: &Link| !link.samples.is_empty() && link.measured_at.elapsed() < limit;
+        locked(&self.0).get(&node).is_some_and(is_recent)
+    }
+
     /// Returns the duration of `trips` round trips to `node`, or zero if unmeasured. Use it for delays, not timeouts.
     pub(crate) fn trips(&self, node: u64, trips: u32) -> Duration {
-        self.round_trip(node).unwrap_or_default() * trips
+        locked(&self.0).get(&node).and_then(Link::distance).unwrap_or_default() * trips
     }
 
     /// The timeout for a call to a node. `work` is the processing time, and `trips` is the number of round trips.
@@ -123,6 +131,13 @@ impl Link {
     pub(crate) fn round_trip_min(&self) -> Option<Duration> {
         self.round_trip().and(self.samples.iter().copied().min())
     }
+
+    /// The part of the round-trip time that counts as distance. A link that was cut delivers its answers late, and
+    /// must not put off the next election. So a time beyond the supported one counts only if ten samples show it.
+    fn distance(&self) -> Option<Duration> {
+        let proven = self.round_trip_min().filter(|_| self.samples.len() == SAMPLES);
+        Some(self.round_trip()?.min(proven.unwrap_or_default().max(ROUND_TRIP_ASSUMED)))
+    }
 }
 
 /// Adds a margin for jitter: a single round trip may take 1.5 times the median.
@@ -151,8 +166,18 @@ mod tests {
         assert_eq!(round_trip(&[300]), 300);
         assert_eq!(round_trip(&[1, 1, 1, 300]), 1);
         assert_eq!(round_trip(&[1, 1, 1, 300, 300]), 300);
-        assert_eq!(round_trip(&[1000]), 1000);
-        assert_eq!(round_trip(&[60_000]), 1000, "a stalled process");
+        assert_eq!(round_trip(&[1000; SAMPLES]), 1000);
+        assert_eq!(round_trip(&[60_000; SAMPLES]), 1000, "a stalled process");
+    }
+
+    // N5
+    #[test]
+    fn late_answers_lengthen_timeouts_but_delay_no_more_than_a_far_node() {
+        let distances = measured(&[1, 900, 900]);
+        assert_eq!(distances.trips(2, 1), ROUND_TRIP_ASSUMED);
+        assert_eq!(distances.patience(2, WORK, 1).as_millis(), 1400);
+        assert_eq!(measured(&[500; SAMPLES - 1]).trips(2, 1), ROUND_TRIP_ASSUMED);
+        assert_eq!(measured(&[500; SAMPLES]).trips(2, 1).as_millis(), 500);
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(crate) struct Contact {
     /// When sending entries began to fail, and why. Heartbeats may still succeed, because entries use a separate
     /// connection.
     pub(crate) entries_error: Option<(Instant, String)>,
+    /// Whether the node gets no heartbeats, so that it can vote for another leader.
+    pub(crate) is_released: bool,
 }
 
 impl Followed {
@@ -61,6 +63,23 @@ impl Followed {
             let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
             contact.entries_error = error.map(|cause| (since(), cause.to_owned()));
         });
+    }
+
+    /// Pauses the heartbeats of `term` to these nodes, and resumes all others. Returns the newly released nodes.
+    pub(crate) fn set_released(&self, term: u64, nodes: &BTreeSet<u64>) -> Vec<u64> {
+        let mut new = Vec::new();
+        for (node, contact) in locked(&self.contacts).iter_mut().filter(|(_, it)| it.term == term) {
+            let was_released = std::mem::replace(&mut contact.is_released, nodes.contains(node));
+            if contact.is_released && !was_released {
+                new.push(*node);
+            }
+        }
+        new
+    }
+
+    /// Whether the heartbeats of `term` to `node` are paused.
+    pub(crate) fn is_released(&self, node: u64, term: u64) -> bool {
+        locked(&self.contacts).get(&node).is_some_and(|it| it.term == term && it.is_released)
     }
 
     /// Returns how `node` has answered this node's appends in `term`; `None` if nothing was sent to it in that term.
@@ -100,6 +119,7 @@ impl Followed {
             heard: runtime::now(),
             error: None,
             entries_error: None,
+            is_released: false,
         };
         let mut contacts = locked(&self.contacts);
         let contact = contacts.entry(node).or_insert_with(new);

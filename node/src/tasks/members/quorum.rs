@@ -1,0 +1,162 @@
+//! Lets a connected majority replace a leader that it cannot follow (N17).
+//!
+//! A voter refuses all candidates while it hears a leader, even one that has lost its quorum (openraft's issue 2080).
+//! Such a leader therefore *releases* each follower that reports working links to a majority: it sends that follower no
+//! heartbeats. The leader keeps its term, and resumes the heartbeats if its quorum returns before an election.
+//!
+//! Invariants:
+//! - Slow disks alone release nobody. A node whose log hangs answers no appends, but still answers the health survey.
+//!   It would not help another leader either, so it counts for no majority.
+//! - Only liveness depends on this module. To Raft, a release is a loss of messages.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "sim")]
+use holdfast_machine::plant::{self, Plant};
+use holdfast_proto::v1;
+use openraft::async_runtime::WatchReceiver as _;
+
+use crate::request::node::Node;
+use crate::runtime;
+
+/// How often a leader counts its followers.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// A nearby node counts as cut off if it has not answered the survey for this long: two of the survey's periods.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
+
+/// Releases followers while this node leads without a quorum. Runs until the node stops.
+pub(crate) async fn check_quorum(node: Arc<Node>) {
+    #[cfg(feature = "sim")]
+    if plant::is(Plant::FollowersKept) {
+        return;
+    }
+    let mut changes = node.raft_changes.clone();
+    loop {
+        // Ask Raft, because a leader that is cut off before its first commit never shows in `Node::lead`.
+        let metrics = node.raft.server_metrics().borrow_watched().clone();
+        if metrics.state.is_leader() {
+            let voters = metrics.membership_config.membership().get_joint_config();
+            look(&node, metrics.vote.leader_id.term, voters);
+            runtime::next_period(LOOK_EVERY).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) {
+    let (roster, view) = (node.peers.roster(), View::of(node, term, voters));
+    let released = view.released(|| node.reports.all(&roster.distances).into_values().collect());
+    for id in roster.followed.set_released(term, &released) {
+        tracing::warn!(
+            term,
+            "this leader reaches no majority, but n{id} does; pausing its heartbeats so that it can vote"
+        );
+    }
+}
+
+/// How the members answer the leader of `term`. A member that is in neither set is cut off or down.
+struct View<'a> {
+    term: u64,
+    /// One set of voters, or two during a change.
+    voters: &'a [BTreeSet<u64>],
+    /// The leader, the members that answer its appends, and the released members that it still reaches.
+    following: BTreeSet<u64>,
+    /// The members that answer only the survey.
+    stalled: BTreeSet<u64>,
+}
+
+impl<'a> View<'a> {
+    fn of(node: &Node, term: u64, voters: &'a [BTreeSet<u64>]) -> View<'a> {
+        let roster = node.peers.roster();
+        let (mut following, mut stalled) =
+            (BTreeSet::from([roster.own().node_id]), BTreeSet::new());
+        for id in roster.others() {
+            let is_reached = roster.distances.has_answered_within(id, CUT_OFF_AFTER);
+            let follows = roster.followed.contact(id, term).is_none_or(|contact| {
+                contact.heard.elapsed() <= node.silent_after(id)
+                    || (contact.is_released && is_reached)
+            });
+            if follows {
+                following.insert(id);
+            } else if is_reached {
+                stalled.insert(id);
+            }
+        }
+        View { term, voters, following, stalled }
+    }
+
+    /// The followers to release. Asks for the members' reports only if the leader has no quorum.
+    fn released(&self, reports: impl FnOnce() -> Vec<v1::NodeReport>) -> BTreeSet<u64> {
+        if self.is_quorum(&self.following) {
+            return BTreeSet::new();
+        }
+        reports().iter().filter(|report| self.holds_back(report)).map(|it| it.node_id).collect()
+    }
+
+    /// Whether this leader's heartbeats keep the reporting node from an election that could succeed.
+    fn holds_back(&self, report: &v1::NodeReport) -> bool {
+        let reached = report.links.iter().filter(|link| !link.failing).map(|link| link.node_id);
+        let sound = reached.filter(|id| !self.stalled.contains(id)).chain([report.node_id]);
+        // A node in a later term needs no release, and its answer to a heartbeat makes this leader step down.
+        report.term <= self.term
+            && self.following.contains(&report.node_id)
+            && self.is_quorum(&sound.collect())
+    }
+
+    fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
+        self.voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TERM: u64 = 7;
+
+    /// Whether the leader n1 releases n2, which is in `term` and reaches these nodes.
+    fn releases(view: &View<'_>, term: u64, reached: &[u64]) -> bool {
+        let link = |node_id| v1::Link {
+            node_id,
+            failing: !reached.contains(&node_id),
+            ..Default::default()
+        };
+        let links = [1, 3, 4, 5].map(link).into();
+        view.released(|| vec![v1::NodeReport { node_id: 2, term, links, ..Default::default() }])
+            .contains(&2)
+    }
+
+    fn followed_by_n2(voters: &[BTreeSet<u64>]) -> View<'_> {
+        View { term: TERM, voters, following: [1, 2].into(), stalled: [].into() }
+    }
+
+    // N17
+    #[test]
+    fn a_follower_is_released_only_for_an_election_that_can_succeed() {
+        let voters = [(1..=5).collect()];
+        let view = followed_by_n2(&voters);
+        assert!(releases(&view, TERM, &[1, 3]));
+        assert!(!releases(&view, TERM, &[1]), "the others are down");
+        assert!(!releases(&view, TERM + 1, &[1, 3]), "the election has begun");
+        assert!(!releases(&View { following: [1, 2, 5].into(), ..view }, TERM, &[1, 3]));
+    }
+
+    // N9
+    #[test]
+    fn nodes_with_hung_logs_count_for_no_majority() {
+        let (voters, all) = ([(1..=5).collect()], [1, 3, 4, 5]);
+        let stalled = |stalled| View { stalled, ..followed_by_n2(&voters) };
+        assert!(!releases(&stalled([3, 4, 5].into()), TERM, &all));
+        assert!(releases(&stalled([5].into()), TERM, &all), "n3 and n4 are cut off");
+    }
+
+    #[test]
+    fn while_voters_change_both_majorities_count() {
+        let voters = [(1..=3).collect(), (1..=4).collect()];
+        assert!(releases(&followed_by_n2(&voters), TERM, &[3, 4]));
+        assert!(!releases(&followed_by_n2(&voters), TERM, &[1]));
+    }
+}
