@@ -165,6 +165,17 @@ pub struct Ended {
     pub faults: Vec<String>,
 }
 
+/// The time in which links stayed cut, while a majority was connected.
+#[derive(Clone, Debug)]
+pub struct UnderCuts {
+    /// When the links were cut.
+    pub began: Duration,
+    /// When they were healed.
+    pub ended: Duration,
+    /// When any node acknowledged a write that was sent in that time, in order.
+    pub wrote: Vec<Duration>,
+}
+
 /// Everything that was seen in one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -192,6 +203,8 @@ pub struct History {
     pub leads: BTreeMap<LeadSeen, Led>,
     /// Entries that were applied although too few voters had them on disk.
     pub too_few_copies: BTreeSet<String>,
+    /// The writes under lasting cuts, if the plan has such cuts.
+    pub under_cuts: Option<UnderCuts>,
     /// How the run ended.
     pub ended: Ended,
 }

@@ -6,6 +6,7 @@
 //! starts the `clients`, while the `nemesis` injects faults. `run` then ends all faults and waits for the nodes to
 //! catch up. The `History` records what clients and watchers saw. The recorded times come from the simulation's clock,
 //! which no node can read. Each of the `invariants` then checks the history.
+//! A plan with `Cuts` also cuts links for a long time before the end, and the cluster must serve meanwhile.
 //!
 //! # Invariants
 //! - The same seed gives the same run, event by event.
@@ -14,11 +15,13 @@
 #![cfg(feature = "sim")]
 
 pub mod clients;
+mod cuts;
 mod history;
 pub mod invariants;
 mod losses;
 mod moves;
 pub mod nemesis;
+mod pattern;
 mod plan;
 mod run;
 /// This module is shared with the tests that run real processes.
@@ -26,9 +29,11 @@ mod run;
 pub mod scale;
 mod story;
 
-pub use history::{Answer, Call, Ended, History, LeadSeen, Led, Read, Segment};
+pub use cuts::{Cuts, Moment};
+pub use history::{Answer, Call, Ended, History, LeadSeen, Led, Read, Segment, UnderCuts};
 pub use holdfast_node::sim::Plant;
 pub use invariants::{Invariant, Violation};
-pub use plan::{MOVING, Plan};
+pub use pattern::Pattern;
+pub use plan::{CUT, MOVING, Plan};
 pub use run::{Counts, LOOK_EVERY, Outcome, run};
 pub use story::{story, until};

@@ -6,8 +6,12 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// If the seed is at least this number, the simulation also injects address changes and disk losses.
+use crate::{Cuts, Moment};
+
+/// Seeds from this number up to [`CUT`] also inject address changes and disk losses.
 pub const MOVING: u64 = 1_000_000;
+/// Seeds from this number on end with lasting cuts.
+pub const CUT: u64 = 2_000_000;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -28,6 +32,10 @@ pub struct Plan {
     pub fault_every: Duration,
     /// Whether nodes also restart at other addresses, with empty disks, or with older copies of their disks.
     pub moves: bool,
+    /// Links that are cut after the other faults, and stay cut.
+    pub cuts: Option<Cuts>,
+    /// Whether the clients of all connectors run. They take most of a run's real time.
+    pub is_busy: bool,
     /// The probability that a client uses a write timeout shorter than an election.
     pub gives_up: f64,
     /// The longest round-trip time added between two nodes to simulate distance. Zero adds no delay.
@@ -45,11 +53,11 @@ impl Plan {
         eprintln!("seed {} meets a rare case: {case}", self.seed);
     }
 
-    /// The plan for a seed: three or five nodes, with good or bad clocks.
+    /// The plan for a seed: three to five nodes, with good or bad clocks.
     #[must_use]
     pub fn of(seed: u64, lasts: Duration) -> Plan {
         let mut random = SmallRng::seed_from_u64(seed);
-        Plan {
+        let plan = Plan {
             seed,
             nodes: if random.random_bool(0.6) { 3 } else { 5 },
             lasts,
@@ -57,11 +65,24 @@ impl Plan {
             snapshot_every: random.random_range(100..1500),
             log_keep: random.random_range(0..200),
             fault_every: Duration::from_millis(random.random_range(300..3000)),
-            moves: seed >= MOVING,
+            moves: (MOVING..CUT).contains(&seed),
+            cuts: None,
+            is_busy: true,
             gives_up: if random.random_bool(0.5) { 0.1 } else { 0.0 },
             round_trip_max: Duration::from_millis(if seed % 3 == 2 { 300 } else { 0 }),
             plant: None,
             prints: std::env::var_os("HOLDFAST_SIM_PRINT").is_some(),
+        };
+        if seed < CUT {
+            return plan;
+        }
+        let moment = Moment::ALL[random.random_range(0..Moment::ALL.len())];
+        Plan {
+            nodes: random.random_range(3..=5),
+            lasts: if matches!(moment, Moment::Recovery) { lasts } else { Duration::ZERO },
+            cuts: Some(Cuts { moment, pattern: None }),
+            is_busy: random.random_bool(0.3),
+            ..plan
         }
     }
 

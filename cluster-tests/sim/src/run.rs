@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clients::{self, Client, NAMESPACE, Shared, transactions};
 use crate::history::{History, LeadSeen, Led, Recorder};
-use crate::{Plan, Violation, invariants, nemesis};
+use crate::{Plan, Violation, cuts, invariants, nemesis};
 
 /// Number of change sources. All except the first belong to one group.
 const SOURCES: usize = 4;
@@ -158,8 +158,15 @@ async fn form_and_run(
     };
     let shared = set_up(shared, plan.gives_up, random).await?;
     sim::spawn(look_who_leads(shared.clone()));
-    clients::start(&shared, random);
+    if plan.is_busy {
+        clients::start(&shared, random);
+    }
     nemesis::run(plan, &shared, faults, random).await;
+    if let Some(cuts) = &plan.cuts {
+        end_faults(world).await;
+        faults.fetch_add(1, Ordering::Relaxed);
+        cuts::keep(cuts, plan, &shared, random).await?;
+    }
     settle(plan, &shared, random).await?;
     Ok(sim::now())
 }
@@ -260,13 +267,17 @@ fn has_old_addresses(world: &World) -> bool {
     ids.iter().any(|id| world.voters(*id).into_iter().any(|voter| is_old(*id, voter)))
 }
 
-/// Ends all injected faults, and waits until the clients have finished and the nodes have caught up.
-async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(), String> {
-    let world = &shared.world;
+async fn end_faults(world: &Arc<World>) {
     world.heal();
     for id in world.ids() {
         world.start(id, false).await;
     }
+}
+
+/// Ends all injected faults, and waits until the clients have finished and the nodes have caught up.
+async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(), String> {
+    let world = &shared.world;
+    end_faults(world).await;
     let healed = sim::now();
     shared.recorder.lock().ended.healed = healed;
     shared.recorder.lock().ended.has_old_addresses = has_old_addresses(world);

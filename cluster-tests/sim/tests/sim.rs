@@ -11,12 +11,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_sim::scale::{report, scale};
-use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
+use holdfast_sim::{CUT, Counts, Cuts, MOVING, Moment, Outcome, Pattern, Plan, Plant, run};
 
 /// How long each simulation injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
 /// Replaces `LASTS` in seeds with address changes and disk losses. Those seeds are slow to simulate, so it is shorter.
 const MOVES_LAST: Duration = Duration::from_secs(40);
+/// Replaces `LASTS` in seeds that go on with lasting cuts.
+const BEFORE_CUTS: Duration = Duration::from_secs(5);
 /// After this much real time, a search starts no further seed.
 const SEARCH_MAX: Duration = Duration::from_secs(20 * 60);
 /// How many violations of one invariant are printed.
@@ -24,9 +26,14 @@ const NAMED_MAX: usize = 3;
 /// How many simulations run in parallel, each on one thread.
 const THREADS: usize = 2;
 
-/// A single seed to run, from the environment.
-fn wanted_seed() -> Option<u64> {
-    std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
+/// The seeds that the environment names, as `N` or `N..M`.
+fn wanted_seeds() -> Option<Range<u64>> {
+    let text = std::env::var("HOLDFAST_SIM_SEED").ok()?;
+    let seed = |text: &str| text.parse::<u64>().unwrap();
+    Some(match text.split_once("..") {
+        Some((first, end)) => seed(first)..seed(end),
+        None => seed(&text)..seed(&text) + 1,
+    })
 }
 
 /// Returns the number of seeds to run with address changes and disk losses. The same number is run without them.
@@ -64,7 +71,11 @@ fn in_parallel(numbers: Range<u64>, job: impl Fn(u64) + Sync) {
 
 /// How long a seed injects faults.
 fn lasts(seed: u64) -> Duration {
-    if seed < MOVING { LASTS } else { MOVES_LAST }
+    match seed {
+        ..MOVING => LASTS,
+        MOVING..CUT => MOVES_LAST,
+        CUT.. => BEFORE_CUTS,
+    }
 }
 
 /// Runs these seeds, and reports statistics if nothing was violated.
@@ -106,10 +117,7 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
 // G1 G2 G4 G5 G8 S3 S4 S5 S8 S9 M3 M4 M5 C4 C5 C6 C7 L1 L2 L4 P1 P2 P3 T1 T2 W1 N5
 #[test]
 fn nothing_is_violated_in_any_seed() {
-    let seeds = match wanted_seed() {
-        Some(seed) => seed..seed + 1,
-        None => 0..seed_count(),
-    };
+    let seeds = wanted_seeds().unwrap_or(0..seed_count());
     nothing_is_violated("simulation", seeds);
 }
 
@@ -117,6 +125,39 @@ fn nothing_is_violated_in_any_seed() {
 #[test]
 fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
+}
+
+// N17, with one-way cuts, and with cuts during elections and changes of the members.
+#[test]
+fn nothing_is_violated_where_cuts_last() {
+    nothing_is_violated("simulation: lasting cuts", CUT..CUT + scale(1000, 10));
+}
+
+// N17
+#[test]
+fn a_connected_majority_serves_in_every_pattern_of_cuts() {
+    let all = [3, 4, 5].map(Pattern::all);
+    assert_eq!(all.each_ref().map(Vec::len), [6, 20, 90], "the numbers of rooted graphs");
+    let patterns: Vec<_> = all.into_iter().flatten().filter(Pattern::has_majority).collect();
+    let (runs, failed) = (patterns.len() * scale(8, 1), Mutex::new(Vec::new()));
+    in_parallel(0..runs as u64, |seed| {
+        let (round, nth) = (seed as usize / patterns.len(), seed as usize % patterns.len());
+        let pattern = &patterns[nth];
+        let moment = [Moment::Calm, Moment::Election][(round + nth) % 2];
+        let plan = Plan {
+            nodes: pattern.nodes as u64,
+            cuts: Some(Cuts { moment, pattern: Some(pattern.clone()) }),
+            is_busy: round % 4 >= 2,
+            round_trip_max: Duration::from_millis(if round < 4 { 0 } else { 300 }),
+            ..Plan::of(seed, Duration::ZERO)
+        };
+        if let Some(violation) = run(&plan).violations.first() {
+            failed.lock().unwrap().push(format!("{violation}\n  in {plan:?}"));
+        }
+    });
+    let failed = failed.into_inner().unwrap();
+    assert!(failed.is_empty(), "{} of {runs} runs failed\n{}", failed.len(), failed.join("\n"));
+    report("simulation: patterns of cuts", format!("{} patterns in {runs} runs", patterns.len()));
 }
 
 // With these seeds, an older copy catches up, and only then hears from the node that remembers its loss.
@@ -139,7 +180,7 @@ fn passes(seed: u64) {
 #[test]
 fn same_seed_gives_the_same_run() {
     let few = scale(20, 1);
-    for seed in (0..few).chain(MOVING..MOVING + few) {
+    for seed in (0..few).chain(MOVING..MOVING + few).chain(CUT..CUT + few) {
         let plan = Plan::of(seed, Duration::from_secs(20));
         let (first, second) = (run(&plan), run(&plan));
         assert_eq!(first.trace, second.trace, "seed {seed}");
@@ -151,7 +192,7 @@ fn same_seed_gives_the_same_run() {
 
 /// Lists each deliberate bug, the invariant that must detect it, and the first seed to try. To save time, the search
 /// starts at the seed that last exposed the bug. Bugs that need address changes or disk losses use seeds from `MOVING`.
-const PLANTED: [(Plant, &str, u64); 19] = [
+const PLANTED: [(Plant, &str, u64); 20] = [
     // This bug loses acknowledged data in a crash. The other nodes detect the loss, and the affected node stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
     (Plant::ReadWithoutQuorum, "reads_are_fresh", 16),
@@ -173,6 +214,7 @@ const PLANTED: [(Plant, &str, u64); 19] = [
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
     // Few runs with this bug reach their end, but stale reads expose the bug early.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 18),
+    (Plant::FollowersKept, "connected_majority_serves", CUT + 5),
 ];
 /// Maximum number of seeds to try for each deliberate bug. One of them must expose the bug.
 const SEEDS_MAX: u64 = 400;

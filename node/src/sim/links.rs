@@ -2,7 +2,7 @@
 //!
 //! Links behave like TCP connections. A message sent on a cut link waits, and arrives late if the link heals soon.
 //! These late arrivals are the source of stale messages. If the link does not heal, the connection breaks, as it would
-//! after a keep-alive timeout.
+//! after a keep-alive timeout. From then on, nothing passes in the other direction either.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -52,7 +52,8 @@ struct Inner {
 /// The network conditions for messages from one node to another, in that direction only.
 #[derive(Clone, Copy, Default)]
 struct Link {
-    cut: bool,
+    /// When the link was cut, in simulation time.
+    cut: Option<Duration>,
     /// Extra delay per message, plus or minus 50 %.
     slow: Duration,
 }
@@ -65,7 +66,12 @@ impl Links {
     }
 
     pub(super) fn cut(&self, from: u64, to: u64) {
-        locked(&self.inner).links.entry((from, to)).or_default().cut = true;
+        locked(&self.inner)
+            .links
+            .entry((from, to))
+            .or_default()
+            .cut
+            .get_or_insert_with(runtime::since_start);
     }
 
     /// Removes any cut or extra delay from the link from `from` to `to`.
@@ -113,7 +119,10 @@ impl Links {
     }
 
     fn is_cut(&self, from: u64, to: u64) -> bool {
-        locked(&self.inner).links.get(&(from, to)).is_some_and(|link| link.cut)
+        let inner = locked(&self.inner);
+        let cut = |link| inner.links.get(&link)?.cut;
+        let has_timed_out = |cut| cut + SILENCE_MAX <= runtime::since_start();
+        cut((from, to)).is_some() || cut((to, from)).is_some_and(has_timed_out)
     }
 
     fn delay(&self, from: u64, to: u64) -> Duration {

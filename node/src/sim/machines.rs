@@ -200,7 +200,7 @@ impl World {
             Away::Removed => machine.is_unwanted,
             // The simulation never runs a disk and its copy at the same time, so this reason is always wrong.
             Away::Copy(_) => false,
-            Away::Refused(_) => machine.disk.may_lack() || !is_in_place,
+            Away::Refused(_) => machine.disk.may_lack() || !is_in_place || machine.is_unwanted,
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod acknowledged_writes_survive;
 mod committed_by_a_majority;
+mod connected_majority_serves;
 mod ended_leases_stay_ended;
 mod exclusive_claims;
 mod fenced_writes_are_the_owners;
@@ -33,6 +34,7 @@ mod writes_take_effect_once;
 use std::fmt;
 
 use crate::History;
+pub(crate) use progress_after_heal::outage_max;
 
 /// A property that must hold in every simulation.
 #[derive(Clone, Copy)]
@@ -70,6 +72,7 @@ macro_rules! invariants {
 invariants![
     acknowledged_writes_survive,
     committed_by_a_majority,
+    connected_majority_serves,
     ended_leases_stay_ended,
     exclusive_claims,
     fenced_writes_are_the_owners,

@@ -14,9 +14,14 @@ const ROUND_TRIPS: u32 = 16;
 /// announces itself at one address after another. Each step at a silent address lasts until its timeout.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 
+/// How long nodes that reach each other may take to acknowledge a write.
+pub(crate) fn outage_max(round_trip_max: Duration) -> Duration {
+    MAX + round_trip_max * ROUND_TRIPS
+}
+
 pub(super) fn check(history: &History) -> Vec<String> {
     let search = if history.ended.has_old_addresses { SEARCH_MAX } else { Duration::ZERO };
-    let limit = MAX + search + history.round_trip_max * ROUND_TRIPS;
+    let limit = outage_max(history.round_trip_max) + search;
     match history.ended.wrote {
         Some(wrote) if wrote > history.ended.healed + limit => {
             vec![format!("the first write took {:?}", wrote - history.ended.healed)]

@@ -1,0 +1,17 @@
+//! N17: while a majority of the voters all reach each other, a client with all endpoints can write.
+
+use super::outage_max;
+use crate::History;
+use crate::history::UnderCuts;
+
+pub(super) fn check(history: &History) -> Vec<String> {
+    let Some(UnderCuts { began, ended, wrote }) = &history.under_cuts else { return Vec::new() };
+    let outage_max = outage_max(history.round_trip_max);
+    let pauses = [began].into_iter().chain(wrote).zip(wrote.iter().chain([ended]));
+    // Once the cluster has adapted to the cuts, only a busy disk or an election may delay writes.
+    let limit = |from| if from < *began + outage_max { outage_max } else { outage_max / 3 };
+    pauses
+        .filter(|(from, to)| **to - **from > limit(**from))
+        .map(|(from, to)| format!("no write from {from:?} to {to:?}; the cuts began at {began:?}"))
+        .collect()
+}
