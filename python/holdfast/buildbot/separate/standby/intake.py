@@ -206,8 +206,9 @@ class Intake:
                 raise _refusal(changes, refusals.NOT_ACTIVE)
         if len(text) > PIECE_BYTES and role.site is not None and role.state is not State.PAUSED:
             try:
-                if role.tenure is not None:
-                    await role.tenure.checkpoint()
+                if (tenure := role.tenure) is not None:
+                    await tenure.checkpoint()
+                    await tenure.sweep()
                 await self._inbox(role.site).check_room(text)
             except HoldfastError as error:
                 raise _refusal(changes, _NO_ROOM, error) from None

@@ -72,14 +72,20 @@ class Journal:
     async def write(self, checkpoint: Checkpoint, fence: Fence) -> None:
         """Stores a checkpoint, or raises the client's error."""
         before = self._written
-        if before is None or len(self._chain) >= RECORDS_MAX or self._spare_bytes < 0:
-            try:
-                return await self._append(None, checkpoint, fence)
-            except LimitReached:
-                # A difference may still fit, and let the site work its queue off.
-                if before is None:
-                    raise
-        return await self._append(before, checkpoint, fence)
+        # Only a base frees the space of what is gone.
+        gone = [one for key, one in (before or {}).items() if key not in checkpoint]
+        self._spare_bytes -= len(text_of(gone))
+        if before is not None and len(self._chain) % RECORDS_MAX and self._spare_bytes >= 0:
+            await self._append(before, checkpoint, fence)
+            return
+        try:
+            await self._append(None, checkpoint, fence)
+        except LimitReached:
+            if before is None:
+                raise
+            # A difference may still fit, and let the site work its queue off.
+            await self._append(before, checkpoint, fence)
+            self._spare_bytes = PIECE_BYTES
 
     async def sweep(self, fence: Fence) -> None:
         """Removes the records before the last base, and the pieces of failed ones."""
@@ -106,8 +112,7 @@ class Journal:
             self._garbage = [key for keys in self._chain.values() for key in keys]
             self._chain, self._spare_bytes = {}, max(size, PIECE_BYTES)
         else:
-            # Only a base frees the space of what is gone.
-            self._spare_bytes = spare_bytes - size - len(text_of([old[key] for key in gone]))
+            self._spare_bytes = spare_bytes - size
         self._chain[name] = list(pieces)
 
 

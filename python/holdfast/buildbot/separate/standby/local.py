@@ -69,8 +69,10 @@ def is_member(tables: Tables) -> bool:
     if _membership(tables).site is None:
         return False
     sealed = get(tables, "seal")
+    # A master that starts under a new name has already added its row.
+    found = _seal(tables, sealed["master"])
     # Lower values mean nothing: upgrade-master resets the heartbeats, and sites delete old rows.
-    if all(value <= sealed[key] for key, value in _seal(tables).items()):
+    if all(value <= sealed[key] for key, value in found.items()):
         return True
     note("this database has left its site, because a master has used it without standby=True")
     leave(tables)
@@ -81,8 +83,10 @@ def _membership(tables: Tables) -> Membership:
     return Membership(**get(tables, "membership") or {})
 
 
-def _seal(tables: Tables) -> dict[str, int]:
-    return {**tables.tops(), "beat": tables.value("select max(last_active) from masters") or 0}
+def _seal(tables: Tables, last_master: int | None = None) -> dict[str, int]:
+    query = "select max(id), max(last_active) from masters where id <= coalesce(?, id)"
+    [(master, beat)] = tables.run(query, last_master)
+    return {**tables.tops(), "master": master or 0, "beat": beat or 0}
 
 
 class Local:

@@ -205,6 +205,7 @@ def test_run_without_the_setting_ends_the_membership(a, change):
     wait(a.db.masters.setMasterState, wait(a.db.masters.findMasterId, "a"), True)
     assert a.run(local.is_member)
     a.sql("update masters set last_active = 0")
+    a.sql("insert into masters values (2, 'new host', '', 0, 1e10)")
     assert a.run(local.is_member)
     a.sql(f"update {change}")
     assert not a.run(local.is_member)

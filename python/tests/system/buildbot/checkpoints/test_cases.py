@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import resource
 import secrets
 import shlex
 import shutil
@@ -302,11 +303,10 @@ def test_master_that_cannot_write_leaves_the_role(new_rig):
     rig.start().hold("job")
     assert a.push("job", "accepted") == 200
     rig.wait_begun("job", "accepted")
-    with contextlib.closing(sqlite3.connect(a.path / "state.sqlite")) as db:
-        db.execute("begin immediate")
-        b.wait_role("active")
-        rig.release()
-        rig.wait_idle(b)
+    resource.prlimit(a.process.pid, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
+    b.wait_role("active")
+    rig.release()
+    rig.wait_idle(b)
     assert rig.steps("end", "job")[-1][1:3] == ("accepted", "b")
 
 
