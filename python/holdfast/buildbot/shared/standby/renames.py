@@ -87,7 +87,8 @@ class Renames:
         if not (mine - its and its - mine):
             return False
         services = (one.service for one in self._claims.holders(Scheduler))
-        timed = {one.serviceid for one in services if _has_timer(one)}
+        # One with its own ``startService`` has not started here, and may have a timer.
+        timed = mine - {one.serviceid for one in services if not _has_timer(one)}
         write = self._master.db.pool.do_with_transaction
         return bool(await write(self._write, mine - its, its - mine, timed))
 

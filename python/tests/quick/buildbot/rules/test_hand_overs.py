@@ -116,11 +116,11 @@ def test_standby_keeps_up_a_renamed_scheduler_but_no_added_one(world, new, left)
     assert left_for_the_new(heir) == left
 
 
-@pytest.mark.parametrize(("timer", "left"), [(60, [2]), (None, [])])
+@pytest.mark.parametrize(("timer", "left"), [(60, [2]), (None, []), ("unknown", [2])])
 def test_work_that_the_old_scheduler_waits_for_is_left_to_the_new(world, timer, left):
     old, heir = rename(world)
     service = SimpleNamespace(serviceid=NEW, treeStableTimer=timer)
-    heir.claims.holders = lambda _: [SimpleNamespace(service=service)]
+    heir.claims.holders = lambda _: [] if timer == "unknown" else [SimpleNamespace(service=service)]
     world.sql.execute("INSERT INTO scheduler_changes VALUES (?, 2, 1)", [OLD])
     world.sql.executemany("INSERT INTO buildsets (submitted_at, complete) VALUES (0, ?)", "1101")
     handle(old, 4), handle(old, 4, "buildsets")
