@@ -112,7 +112,7 @@ def _directories_to_start(words: list[str]) -> Iterator[str]:
     for nth, (path, verb) in enumerate(zip(words, words[1:])):
         name = os.path.basename(path)
         rest = list(itertools.takewhile(lambda one: one.strip("();<>|&"), words[nth + 2 :]))
-        is_start = (name, verb) == ("holdfast-buildbot", "start") and "--nodaemon" in rest
+        is_start = name == "holdfast-buildbot" and verb.endswith("start") and "--nodaemon" in rest
         if is_start or (name.endswith("buildbot") and verb == "upgrade-master" and not is_shell):
             # A number is the value of a flag, or a descriptor.
             yield next((one for one in rest if not re.fullmatch(r"-.*|\d[\d.]*", one)), ".")

@@ -112,13 +112,15 @@ class Occupancy:
 
     def _open_door(self) -> socket.socket:
         # A container's tmpfs belongs to root, whoever runs the master.
-        if HOME.stat().st_uid == os.geteuid() or not os.path.ismount(HOME):
+        is_foreign = os.path.ismount(HOME) and HOME.stat().st_uid != os.geteuid()
+        if not is_foreign:
             HOME.chmod(0o700)
         (HOME / ".gitignore").write_text("*\n")
         CONTROL.unlink(missing_ok=True)
         door = socket.socket(socket.AF_UNIX)
         door.bind(str(CONTROL))
-        CONTROL.chmod(0o600)
+        if is_foreign:
+            CONTROL.chmod(0o600)
         door.listen()
         door.setblocking(False)
         self._control = CONTROL.stat()

@@ -58,6 +58,14 @@ def test_releases_that_flock_the_home_exclude_this_one_and_are_excluded():
         occupy()
 
 
+def test_socket_is_private_in_a_mount_of_another_user(monkeypatch):
+    directory.HOME.mkdir(), directory.HOME.chmod(0o777)
+    monkeypatch.setattr(os.path, "ismount", lambda _: True)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    occupy().let_go()
+    assert [x.stat().st_mode & 0o777 for x in (directory.HOME, directory.CONTROL)] == [0o777, 0o600]
+
+
 def test_name_of_a_lock_outlasts_a_move_but_not_a_copy_or_another_kernel(tmp_path, monkeypatch):
     elsewhere = occupancy.lock_name()
     os.mkdir("site"), os.chdir("site")
@@ -73,7 +81,7 @@ def test_name_of_a_lock_outlasts_a_move_but_not_a_copy_or_another_kernel(tmp_pat
     [
         ("buildbot upgrade-master {0} && exec holdfast-buildbot start --nodaemon {0}", True),
         ("/bin/holdfast-buildbot start --start_timeout 9 '{0}/' --nodaemon;true", True),
-        ("holdfast-buildbot start --nodaemon 2>&1", True),
+        ("holdfast-buildbot restart --nodaemon 2>&1", True),
         ("holdfast-buildbot start --nodaemon {0}/..", False),
         ("holdfast-buildbot start {0}; echo --nodaemon", False),
         ("echo 'holdfast-buildbot start --nodaemon {0}'", False),
