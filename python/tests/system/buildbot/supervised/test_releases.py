@@ -33,9 +33,10 @@ site['schedulers'][0] = schedulers.SingleBranchScheduler(
 """
 LATENT = """
 import subprocess, sys
+from buildbot.worker.latent import AbstractLatentWorker
 from tests.system.buildbot.shared.farm import WORKER
 
-class Instance(worker.AbstractLatentWorker):
+class Instance(AbstractLatentWorker):
     def start_instance(self, build):
         os.makedirs(home := f'../{self.name}', exist_ok=True)
         if os.path.exists(f'{home}.mute'):
