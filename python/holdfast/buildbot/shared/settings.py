@@ -17,6 +17,9 @@ _PLUGIN = "util.Holdfast(…, database='shared') in c['services']"
 def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
     """Yields an error for each setting of a master that does not fit the plug-in's layout."""
     mq = config.mq.get("type")
+    for plugin in plugins_in(config):
+        if is_shared or plugin.settings().standby:
+            yield from _of_everywhere(config, plugin.everywhere)
     if not is_shared:
         if mq == MQ_TYPE:
             yield f"c['mq'] = {{'type': 'holdfast'}} needs {_PLUGIN}"
@@ -25,15 +28,6 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
                 yield f"util.HoldfastOne({service.name!r}) needs {_PLUGIN}"
         return
     plugin = plugins_in(config)[0]
-    others = {*config.schedulers, *(one.name for one in config.change_sources)}
-    for name in sorted(plugin.everywhere):
-        if name not in config.services and name not in others:
-            yield (
-                f"everywhere names {name!r}, which is no scheduler or change source, and the "
-                f"services are {sorted(config.services)}"
-            )
-        elif isinstance(config.services.get(name), HoldfastOne):
-            yield f"everywhere names {name!r}, but util.HoldfastOne runs it on one master"
     if plugin.supervision is not None:
         # Buildbot's checks for a single master stay on, and a frozen twin is killed.
         return
@@ -52,3 +46,15 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
             "and no time-out for transactions, so a frozen master would block all others. On one "
             "machine, holdfast-buildbot start gives a master with SQLite a standby"
         )
+
+
+def _of_everywhere(config: Any, names: frozenset[str]) -> Iterator[str]:
+    others = {*config.schedulers, *(one.name for one in config.change_sources)}
+    for name in sorted(names):
+        if name not in config.services and name not in others:
+            yield (
+                f"everywhere names {name!r}, which is no scheduler or change source, and the "
+                f"services are {sorted(config.services)}"
+            )
+        elif isinstance(config.services.get(name), HoldfastOne):
+            yield f"everywhere names {name!r}, but util.HoldfastOne runs it on one master"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import resource
 import secrets
 import shlex
@@ -14,11 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from holdfast.buildbot import Holdfast
 from tests.support.buildbot.cut import CUT
 from tests.support.cluster import NO_ELECTIONS, run_cluster, run_holdfast
 
 from ..shared.farm import unpack_release
-from .rig import Rig
+from .rig import SHIPPED, Rig
 
 DUTIES = "master.service_manager.namedServices['Holdfast'].layout._duties"
 NO_TRY = "del c['schedulers'][-1]"
@@ -60,6 +62,20 @@ async def prove(self, fence):
 
 journal.Journal.prove = prove
 ShellCommand.addTestResultSets = lambda step: None
+"""
+HUNG = """
+from buildbot.changes.base import ReconfigurablePollingChangeSource
+from holdfast.buildbot.separate.standby import duties
+
+class Hung(ReconfigurablePollingChangeSource):
+    def poll(self):
+        print('a poll begins')
+        return defer.Deferred()
+
+duties.END_S = 3
+c['change_source'].append(Hung(name='hung', pollInterval=1))
+c['schedulers'] = [one for one in c['schedulers'] if one.name != 'later']
+c['schedulers'].append(timed.NightlyTriggerable('later', ['job'], month=2, dayOfMonth=29, hour=0))
 """
 BOT = """
 from buildbot.schedulers.canceller import OldBuildCanceller
@@ -189,6 +205,41 @@ def test_large_hooks_are_refused_before_they_fill_the_quota(site, tmp_path):
         for nth in range(10):
             assert b.push("job", f"again-{nth}", comments=text) == 200
             rig.wait_idle(b)
+
+
+def test_blocking_step_has_half_an_hour_and_the_proxy_waits_longer():
+    assert Holdfast(standby=True).settings().watchdog == 1800
+    assert re.findall(r"server .* tcp-ut (\d+)s", SHIPPED) == ["1805"] * 2
+
+
+@pytest.mark.full
+def test_build_that_silences_each_master_ends_at_its_third_attempt(new_rig):
+    rig, a, b = new_rig(lease=4)
+    rig.start().hold("job")
+    assert a.push("job", "r") == 200
+    for nth, (active, other) in enumerate([(a, b), (b, a), (a, b)]):
+        rig.wait(lambda: rig.steps("begin", "job")[nth:], "an attempt")  # noqa: B023
+        other.wait_role("standby"), active.signal(signal.SIGSTOP)
+        other.wait_role("active") if nth < 2 else other.wait_held("leaves the role to a")
+        active.signal(signal.SIGCONT)
+    rig.release(), rig.wait_idle(a)
+    assert [one.master for one in rig.steps("begin", "job")] == ["a", "b", "a"]
+
+
+@pytest.mark.full
+def test_hung_poll_moves_nothing_and_a_replaced_master_that_hangs_exits(new_rig):
+    rig, a, b = new_rig(HUNG, poll_limit=5)
+    rig.start()
+    (a.path / "hang").touch()
+    assert (a.push("hanging", "owed"), a.push("parent", "triggered")) == (200, 200)
+    rig.wait_ended("parent", "triggered")
+    rig.wait(lambda: a.log().count("a poll begins") > 1, "the poll is cancelled and repeated")
+    assert "no longer active" not in a.log()
+    rig.cluster.run("changesource", "move", "holdfast:active", "b", "--namespace", rig.namespace)
+    a.wait_stopped()
+    assert a.process.returncode == 75
+    b.wait_role("active").ask("master.scheduler_manager.namedServices['later']._actuate()")
+    rig.wait_ended("job", "owed"), rig.wait_ended("job", "triggered")
 
 
 @pytest.mark.full
@@ -322,6 +373,7 @@ def test_from_stock_and_back_without_the_cluster(new_rig):
     with contextlib.closing(sqlite3.connect(a.path / "state.sqlite")) as db, db:
         db.execute("insert into masters values (9, 'former:/srv', 'hash', 0, 1)")
         db.execute("insert into buildrequest_claims values (4, 9, 1)")
+        db.execute("update buildsets set submitted_at = id * 1000000 where id < 3")
     a.set().run_as("active")
     with (
         sqlite3.connect(a.path / "state.sqlite") as db,

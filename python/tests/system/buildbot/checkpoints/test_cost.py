@@ -15,6 +15,11 @@ from .rig import Rig
 pytestmark = pytest.mark.timed
 ROUNDS, BUILDS, WAITING = 5, 10, 5000
 CPU = "import time; return time.process_time()"
+ONE_BUILDER = """
+for kind in ('builders', 'schedulers'):
+    c[kind] = [one for one in c[kind] if one.name == 'job']
+"""
+"""With more builders, the queries that the plug-in saves would hide the cost."""
 QUEUE = f"""
     builderid = await master.botmaster.builders['job'].getBuilderId()
     open_file = master.db.pool.engine.connect()
@@ -37,7 +42,7 @@ READS = """
 
 
 def cost_of_builds(rig, nth):
-    [host] = rig.hosts[:1]
+    host = rig.hosts[0]
     before = host.ask(CPU)
     for build in range(BUILDS):
         assert host.push("job", f"{nth}-{build}") == 200
@@ -48,13 +53,14 @@ def cost_of_builds(rig, nth):
 def test_build_costs_little_more_than_on_stock(site, cluster, tmp_path_factory):
     ours, stock = (Rig(site, tmp_path_factory.mktemp("cost"), cluster) for _ in range(2))
     with ours, stock:
-        ours.start()
-        stock.hosts[0].set(is_stock=True).start()
-        stock.wait_ended("tick", "None")
+        for host, role in zip(ours.hosts, ("active", "standby")):
+            host.set(ONE_BUILDER).run_as(role)
+        stock.hosts[0].set(ONE_BUILDER, is_stock=True).start().wait_running()
+        cost_of_builds(ours, "warm"), cost_of_builds(stock, "warm")
         ratios = [cost_of_builds(ours, nth) / cost_of_builds(stock, nth) for nth in range(ROUNDS)]
     report(
-        "processor time of a build with checkpoints, times stock",
-        f"{statistics.median(ratios):.2f}",
+        "a build with checkpoints",
+        f"{statistics.median(ratios):.2f} times stock",
     )
     assert statistics.median(ratios) <= 1.25
 

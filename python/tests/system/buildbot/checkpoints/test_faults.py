@@ -45,7 +45,7 @@ def kill(rig, work, active, standby):
     active.kill()
     rig.cluster.kill(leader)
     took = wait_for_retries(rig, work, standby)
-    report("builds run after a kill, in seconds", f"{took:.1f}")
+    report("builds run after a kill", f"{took:.1f} s")
     rig.cluster.up()
     active.run_as("standby")
     work.finish(standby)
@@ -56,7 +56,7 @@ def kill(rig, work, active, standby):
 def freeze(rig, work, active, standby):
     active.signal(signal.SIGSTOP)
     took = wait_for_retries(rig, work, standby)
-    report("builds run after a freeze, in seconds", f"{took:.1f}")
+    report("builds run after a freeze", f"{took:.1f} s")
     active.signal(signal.SIGCONT)
     work.finish(standby)
     rig.wait(lambda: not active.unfinished(), "the woken master drops its work")
