@@ -8,7 +8,7 @@ from sqlalchemy.exc import OperationalError
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.core.outage import PAUSE_S
+from holdfast.buildbot.core.outage import PAUSE_S, blame_database
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import _Gerrit
 from holdfast.errors import NotApplied
@@ -50,7 +50,8 @@ def test_event_is_not_added_by_who_has_lost_the_claim():
 
 
 def test_event_waits_for_the_database():
-    outcomes = [defer.fail(OperationalError("INSERT", None, OSError("refused"))), defer.succeed(7)]
+    error = blame_database(OperationalError("INSERT", None, OSError("refused")))
+    outcomes = [defer.fail(error), defer.succeed(7)]
     clock = task.Clock()
     service = SimpleNamespace(name="gerrit", active=True, master=SimpleNamespace(reactor=clock))
     service._update_last_event_ts = service.deactivate = None
