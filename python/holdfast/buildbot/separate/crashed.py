@@ -69,14 +69,26 @@ async def _let_rest(master: BuildMaster, masterid: int) -> None:
 def _thd_use_after(conn: sa.Connection, model: Any, masterid: int, until: int) -> int:
     """Returns the seconds from the first to the last sign of use since a master's heartbeat."""
     masters = model.masters.c
-    since = conn.scalar(sa.select(masters.last_active).where(masters.id == masterid))
+    since = _thd_last_seen(conn, model, masterid)
     times: list[int] = []
     for at in (masters.last_active, model.buildsets.c.submitted_at, model.builds.c.started_at):
         # The master itself may have worked until its next heartbeat was due.
-        is_later = at.between((since or 0) + RECENT_S, until)
+        is_later = at.between(since + RECENT_S, until)
         ends = conn.execute(sa.select(sa.func.min(at), sa.func.max(at)).where(is_later)).one()
         times.extend(one for one in ends if one is not None)
     return max(times) - min(times) if times else 0
+
+
+def _thd_last_seen(conn: sa.Connection, model: Any, masterid: int) -> int:
+    """Returns a master's last sign of life. ``upgrade-master`` sets all heartbeats to 0."""
+    masters, claims, builds = model.masters.c, model.buildrequest_claims.c, model.builds.c
+    signs = (
+        (masters.id, masters.last_active),
+        (claims.masterid, claims.claimed_at),
+        (builds.masterid, builds.started_at),
+    )
+    newest = (sa.select(sa.func.max(at)).where(who == masterid) for who, at in signs)
+    return max(int(conn.scalar(query) or 0) for query in newest)
 
 
 def _thd_claimants(conn: sa.Connection, model: Any, me: int) -> list[int]:

@@ -204,17 +204,19 @@ def test_request_that_the_site_has_long_lived_without_rests(containers):
         master.start().wait_running()
 
     # Decades ago, the database was used for exactly a day after `recent`, between two downtimes.
-    # For `old`, the last heartbeat of `recent` is use too.
+    # For `old`, an earlier build is use too. `upgrade-master` has erased the heartbeat of `recent`.
     restart(f"""
     UPDATE masters SET last_active = 1;
     UPDATE builds SET started_at = 9000000;
+    UPDATE builds SET started_at = 8999000 WHERE buildrequestid = {old};
     UPDATE buildsets SET submitted_at = 9000000 + 86400;
     INSERT INTO masters (id, name, name_hash, active, last_active)
     VALUES (100 + {old}, 'old', 'old', 0, 1000000),
-           (100 + {recent}, 'recent', 'recent', 0, 8999000);
+           (100 + {recent}, 'recent', 'recent', 0, 0);
     UPDATE buildrequests SET complete = 0, results = -1 WHERE id >= {old};
     UPDATE builds SET results = {RETRY} WHERE buildrequestid >= {old};
-    UPDATE buildrequest_claims SET masterid = 100 + brid WHERE brid >= {old};
+    UPDATE buildrequest_claims SET masterid = 100 + brid, claimed_at = 1 WHERE brid >= {old};
+    UPDATE buildrequest_claims SET claimed_at = 8999000 WHERE brid = {recent};
     """)
     wait_until(lambda: results(master, recent) == [RETRY, SUCCESS], lambda: master.log()[-4000:])
     assert results(master, old) == [RETRY]
