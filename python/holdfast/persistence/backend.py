@@ -36,8 +36,13 @@ class Head:
     body_bytes: int
 
 
-class Absent(Exception):  # internal to the package
-    """There is no record with this id."""
+class Absent(Exception):
+    """A backend has no record with this id. The store raises a ``LoadError`` in its place.
+
+    Args:
+        id_: The id of the record.
+        parent: A record that refers to it; None for the root.
+    """
 
     def __init__(self, id_: int, parent: int | None) -> None:
         super().__init__(id_, parent)
@@ -47,7 +52,11 @@ class Absent(Exception):  # internal to the package
 
 
 class Backend(Protocol):
-    """Storage for records."""
+    """Storage for records. ``ObjectStore(backend)`` makes a store of any object with these members.
+
+    Only :meth:`missing` is optional. Threads that share a store may call its backend at the same
+    time. Raise ``StoreUnavailable`` if the storage does not answer.
+    """
 
     @property
     def name(self) -> str:
@@ -58,7 +67,7 @@ class Backend(Protocol):
         """Identifies the issuer of the ids, independent of the URI; known after the first call."""
 
     def lease(self, count: int) -> builtins.list[int]:
-        """Returns this many new ids."""
+        """Returns this many ids that were never issued before. Ids are numbers of 16 digits."""
 
     def reserve(self, count: int) -> None:
         """Leases ids for later saves, if that makes them faster."""
@@ -73,18 +82,26 @@ class Backend(Protocol):
     def fetch(self, root: int, is_here: Callable[[int], bool]) -> dict[int, Stored]:
         """Fetches a tree as it was at one moment, without objects that the caller has.
 
+        Begin at ``root``, and follow the ``children`` of each object, except those for which
+        ``is_here`` returns True. References may form cycles.
+        :func:`~holdfast.persistence.record.split` makes a ``Stored`` from a record.
+
         Raises:
             Absent: One of its records does not exist.
         """
 
     def missing(self, ids: set[int]) -> set[int]:
-        """Returns those of the ids that have no record."""
+        """Returns those of the ids that have no record.
+
+        A save calls this for the unchanged children that it left out, and stores the missing ones
+        again. Without this method, a child that another program has removed stays removed.
+        """
 
     def remove(self, id_: int) -> None:
         """Removes a record if it exists."""
 
     def list(self, wanted: Filter) -> builtins.list[Head]:
-        """Lists the matching records in order, as they were at one moment."""
+        """Lists the matching records by rising id, as they were at one moment."""
 
     def heads(self, wanted: Filter) -> Iterator[Head]:
         """As :meth:`list`, one by one."""

@@ -1,4 +1,4 @@
-"""The base class of the stores of Python objects. Its backends are internal.
+"""The base class of the stores of Python objects, for any backend.
 
 # Invariants
 - A save is atomic, whatever its size; no reader sees a part of it. Everything is encoded and
@@ -9,7 +9,8 @@
   until the cache is invalidated.
 - A save stores every change in the object and its parts, whether or not they are flagged as
   changed. It passes over siblings only (``siblings.py``).
-- A save that returns has also stored each unchanged part that another program had removed.
+- A save that returns has also stored each unchanged part that another program had removed, if
+  the backend has ``missing``.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ class ObjectStore(Store):
     pickle it.
 
     Args:
-        backend: The storage for the records.
+        backend: The storage for the records: a :class:`~holdfast.persistence.backend.Backend`.
         protocol: The protocol of ``pickle``, 2 or higher.
         key: A key to sign objects with. Objects without a valid signature are not loaded.
         allow: The names that pickles may use: ``package.module.Name``, or ``package.*`` for all
@@ -334,6 +335,8 @@ class ObjectStore(Store):
 
         Asked after the write, because a removal may come at any moment before it.
         """
+        if not hasattr(self._backend, "missing"):
+            return set()
         presumed = family.presumed()
         try:
             return self._backend.missing(presumed) if presumed else set()

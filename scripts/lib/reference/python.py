@@ -42,6 +42,8 @@ MODULES = {
     "stm": "*",
     "persistence": "*",
     "persistence.objects": "ObjectStore",
+    "persistence.backend": "Backend Absent Filter Head",
+    "persistence.record": "Record Stored split",
     "gc3": "*",
     "buildbot": "*",
 }
