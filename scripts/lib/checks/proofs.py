@@ -128,6 +128,9 @@ class Proofs:
         for part in self._parts.values():
             check_names(FILE, part.tests, self._sources(part))
         for promise in self._file["promises"]:
+            for name in _parts_of(promise):
+                if name not in self._parts:
+                    sys.exit(f"{FILE}: there is no part {name!r} for {promise['promise']!r}")
             if "ci" not in promise and names_proofs(promise["how"]):
                 what = f"CI leaves out tests in the files of {promise['promise']!r}"
                 sys.exit(f'{FILE}: {what}; set its ci to "yes", "partly" or "no"')
@@ -157,13 +160,13 @@ class Proofs:
                 yield PAGE.with_name(f"beside-{other}.svg"), comparison.chart(rows, other)
 
     def _page(self) -> str:
-        lines, section = [self._file["introduction"].strip()], None
+        title, *paragraphs = self._file["introduction"].strip().split("\n\n")
+        lines, section = ["\n\n".join([title, *self._warnings(), *paragraphs])], None
         for promise in self._file["promises"]:
             if promise["section"] != section:
                 section = promise["section"]
                 lines += _heading(section, "promise", "result", "test", "in CI", "part and release")
-            result, code = self._found(promise)
-            origin = f"`{promise['part']}` {code}".strip()
+            result, origin = self._found(promise)
             in_ci = promise.get("ci", "yes" if self._parts[promise["part"]].tests else "no")
             lines.append(_row(promise["promise"], result, promise["how"], in_ci, origin))
         for promise in self._file["promises"]:
@@ -171,30 +174,62 @@ class Proofs:
                 lines += self._comparison(promise)
         lines += _heading("Parts", "part", "what it runs", "last run")
         for part in self._parts.values():
-            last, text = self._figures["parts"].get(part.name), "not yet run"
-            if last:
-                verdict = "passed" if last["passed"] else "**failed**"
-                text = f"{verdict} in {last['seconds'] / 60:.0f} min on {last['date']}: "
-                text += f"{_code(last)}, {last['machine']}"
-            lines.append(_row(f"`{part.name}`", part.about, text))
+            lines.append(_row(f"`{part.name}`", part.about, self._last_run(part.name)))
         return "\n".join(lines) + "\n"
 
+    def _warnings(self) -> Iterator[str]:
+        """The paragraphs at the top of the page: failed parts, and promises without a result."""
+        for name in filter(self._has_failed, self._parts):
+            yield f"**The part `{name}` failed** on {_code(self._figures['parts'][name])}."
+        if gaps := list(filter(None, map(self._gaps, self._file["promises"]))):
+            names = ", ".join(f"`{x}`" for x in self._parts if any(x in gap for gap in gaps))
+            yield f"**Promises without a result: {len(gaps)}.** Their parts must run: {names}."
+
+    def _has_failed(self, name: str) -> bool:
+        return name in self._figures["parts"] and not self._figures["parts"][name]["passed"]
+
+    def _gaps(self, promise: dict[str, Any]) -> dict[str, str]:
+        """The parts that keep a promise from having a result, each with the reason."""
+        gaps = {}
+        for name in _parts_of(promise):
+            last, is_measuring = self._figures["parts"].get(name), name == promise["part"]
+            if self._has_failed(name):
+                gaps[name] = f"**`{name}` failed.**"
+            elif not last or (is_measuring and not _matching(promise, last["figures"])):
+                gaps[name] = "Not measured at full count."
+            elif is_measuring and promise["promise"] not in last["promises"]:
+                gaps[name] = "Not measured since the promise changed."
+        return gaps
+
     def _found(self, promise: dict[str, Any]) -> tuple[str, str]:
-        """The result of a promise, and the code that it is from."""
-        last = self._figures["parts"].get(promise["part"])
-        if last and not last["passed"]:
-            return "**The part failed.**", _code(last)
-        if last and (found := _matching(promise, last["figures"])):
-            if promise["promise"] not in last["promises"]:
-                return "Not measured since the promise changed.", ""
-            return _result(promise, found), _code(last)
-        return "Not measured at full count.", ""
+        """The result of a promise, and the parts and the code that it is from."""
+        gaps, last = self._gaps(promise), self._figures["parts"]
+        origin = ", ".join(
+            f"`{x}` {_code(last[x])}" if x not in gaps or self._has_failed(x) else f"`{x}`"
+            for x in _parts_of(promise)
+        )
+        if gaps:
+            return " ".join(dict.fromkeys(gaps.values())), origin
+        return _result(promise, self._measured(promise)), origin
+
+    def _measured(self, promise: dict[str, Any]) -> list[str]:
+        return _matching(promise, self._figures["parts"][promise["part"]]["figures"])
+
+    def _last_run(self, name: str) -> str:
+        if not (last := self._figures["parts"].get(name)):
+            return "not yet run"
+        if not last["passed"]:
+            verdict = "**failed**"
+        elif any(name in self._gaps(promise) for promise in self._file["promises"]):
+            verdict = "**incomplete**: a promise is newer than the last run, which ended"
+        else:
+            verdict = "passed"
+        when = f"in {last['seconds'] / 60:.0f} min on {last['date']}"
+        return f"{verdict} {when}: {_code(last)}, {last['machine']}"
 
     def _rows(self, promise: dict[str, Any]) -> list[comparison.Row]:
         """The rows of a promise whose figures come from ``scripts/bench --beside``."""
-        last = self._figures["parts"].get(promise["part"])
-        is_proved = last and last["passed"] and promise["promise"] in last["promises"]
-        return comparison.rows(_matching(promise, last["figures"]) if is_proved else [])
+        return comparison.rows([] if self._gaps(promise) else self._measured(promise))
 
     def _comparison(self, promise: dict[str, Any]) -> Iterator[str]:
         if not (rows := self._rows(promise)):
@@ -210,6 +245,10 @@ def _release() -> str:
     version = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
     has_moved_on = "## Unreleased" in Path("CHANGELOG.md").read_text().splitlines()
     return f"after {version}" if has_moved_on else f"{version} candidate"
+
+
+def _parts_of(promise: dict[str, Any]) -> list[str]:
+    return [promise["part"], *promise.get("also", [])]
 
 
 def _code(run: dict[str, Any]) -> str:

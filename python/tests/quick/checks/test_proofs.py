@@ -24,10 +24,10 @@ def commit(checkout):
     return checkout.commit("store")
 
 
-def prove(checkout, figures, verdict="passed", code=0):
-    assert checkout.checks("begin", "cuts") == "true\n"
+def prove(checkout, figures, verdict="passed", code=0, part="cuts"):
+    assert checkout.checks("begin", part) == "true\n"
     checkout.write({"run/figures": figures})
-    checkout.checks("finish", "cuts", "60", verdict, code=code)
+    checkout.checks("finish", part, "60", verdict, code=code)
     return checkout.read("docs/proofs.md")
 
 
@@ -55,6 +55,8 @@ def test_changed_promise_loses_its_figure_until_the_next_run(checkout, commit, m
     page = checkout.read("docs/proofs.md")
     assert "| Not measured since the promise changed. |" in page
     assert "4 ms" not in page
+    assert "**Promises without a result: 1.** Their parts must run: `cuts`." in page
+    assert "| `cuts` | cuts | **incomplete**: " in page
     assert f"a promise changed since {commit}" in checkout.checks("stale")
     assert "4 ms" in prove(checkout, figures)
 
@@ -122,8 +124,33 @@ def test_benchmark_gets_a_table_and_a_chart_only_if_it_passed(checkout):
 @pytest.mark.parametrize(("figures", "verdict"), [("cut\t19\n", ""), ("renamed\t20\n", "passed")])
 def test_failure_or_missing_figure_proves_nothing(checkout, commit, figures, verdict):
     page = prove(checkout, figures, verdict, code=1)
-    assert f"| **The part failed.** |  | no | `cuts` 1.2.0 candidate ({commit}) |" in page
+    assert f"| **`cuts` failed.** |  | no | `cuts` 1.2.0 candidate ({commit}) |" in page
     assert f"failed on {commit}" in checkout.checks("stale")
+
+
+def test_failed_part_shows_at_the_top_and_in_each_row_that_rests_on_it(checkout, commit):
+    proofs = PROOFS + 'parts.xfs = { about = "", sources = ["store"], commands = ["true"] }'
+    checkout.write({".config/proofs.toml": proofs})
+    alarm = f"# Proofs\n\n**The part `xfs` failed** on 1.2.0 candidate ({commit})."
+    assert prove(checkout, "", "", code=1, part="xfs").startswith(alarm)
+    assert "| cut: 20 |" in prove(checkout, "cut\t20\n")
+    checkout.write({".config/proofs.toml": proofs.replace("how =", 'also = ["xfs"], how =')})
+    assert "| No loss | **`xfs` failed.** |" in prove(checkout, "cut\t20\n")
+    page = prove(checkout, "", part="xfs")
+    assert "| cut: 20 |" in page
+    assert f"({commit}), `xfs` 1.2.0 candidate ({commit}) |" in page
+    assert "**" not in page
+
+
+@pytest.mark.usefixtures("commit")
+def test_row_has_no_result_until_all_its_parts_have_run(checkout):
+    proofs = PROOFS.replace("how =", 'also = ["xfs"], how =')
+    checkout.write({".config/proofs.toml": proofs})
+    assert "there is no part 'xfs'" in checkout.checks("verify", code=1)
+    checkout.write({".config/proofs.toml": proofs + 'parts.xfs = { about = "", sources = [] }'})
+    page = prove(checkout, "cut\t20\n")
+    assert "| No loss | Not measured at full count. |" in page
+    assert "Their parts must run: `xfs`." in page
 
 
 @pytest.mark.usefixtures("commit")
