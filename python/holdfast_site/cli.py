@@ -17,7 +17,7 @@ _EXITS = "exit codes: 0 done, or yes; 1 failed, or no; 2 wrong arguments or sett
 
 def main() -> int:
     """Runs a command, and returns its exit code."""
-    arguments = _parser().parse_args()
+    arguments = parser().parse_args()
     os.umask(0o022)
     os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -82,13 +82,14 @@ def _print_files(site: directory.Site) -> None:
         print(f"==> {file.path} <==\n{file.text}")
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+def parser() -> argparse.ArgumentParser:
+    """Returns the parser of all commands."""
+    whole = argparse.ArgumentParser(
         prog="holdfast-site",
         description="Runs a Buildbot site on three machines, any of which may fail.",
         epilog=_EXITS,
     )
-    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    commands = whole.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
     def command(name: str, about: str) -> argparse.ArgumentParser:
         one = commands.add_parser(name, help=about, description=about, epilog=_EXITS)
@@ -127,4 +128,4 @@ def _parser() -> argparse.ArgumentParser:
     command("prometheus", "print the jobs for Prometheus")
     command("report", "print what this machine tells the check of the others")
     command("finish", "go on with a deploy that up has left pending; systemd runs this")
-    return parser
+    return whole

@@ -1,14 +1,12 @@
 //! The runbook, which explains each error code. It is embedded in the binary so that `holdfast help CODE` works
 //! offline.
 
-use super::codes::Code;
-
 /// The runbook text. `runbook.txt` is a symlink to `docs/operating/runbook.md`, which has one section for each error code.
 const RUNBOOK: &str = include_str!("runbook.txt");
 
-/// Returns the runbook's section on `code`, including its heading. A test ensures that the result is never `None`.
-pub(crate) fn section(code: Code) -> Option<&'static str> {
-    find(RUNBOOK, code.name())
+/// Returns the runbook's section on `code`, including its heading. The codes of `holdfast-buildbot` have sections too.
+pub(crate) fn section(code: &str) -> Option<&'static str> {
+    find(RUNBOOK, code)
 }
 
 fn find(text: &'static str, name: &str) -> Option<&'static str> {
@@ -26,11 +24,13 @@ fn find(text: &'static str, name: &str) -> Option<&'static str> {
 mod tests {
     //! Tests that the runbook explains every code, and nothing else.
     use super::*;
+    use crate::output::Code;
 
     #[test]
     fn every_code_has_a_section_that_says_what_to_do() {
         for code in Code::ALL {
-            let section = section(*code).unwrap_or_else(|| panic!("no section {}", code.name()));
+            let section =
+                section(code.name()).unwrap_or_else(|| panic!("no section {}", code.name()));
             assert!(section.contains("**What to do.**"), "{}", code.name());
             assert!(section.contains("**What it means.**"), "{}", code.name());
             let exit = format!("Exit code {}.", code.exit().number());
@@ -41,7 +41,9 @@ mod tests {
     #[test]
     fn every_section_is_a_code() {
         for name in RUNBOOK.lines().filter_map(|line| line.strip_prefix("## ")) {
-            assert!(Code::from_name(name).is_some(), "{name} is no code");
+            // Python's `test_runbook.py` compares these with the codes of that command.
+            let is_of_buildbot = section(name).unwrap().contains("### From holdfast-buildbot");
+            assert!(is_of_buildbot || Code::from_name(name).is_some(), "{name} is no code");
         }
     }
 

@@ -73,7 +73,8 @@ def parser() -> argparse.ArgumentParser:
     parsers = {}
     for name, about in _COMMANDS.items():
         one = parsers[name] = commands.add_parser(name, help=about, description=about)
-        one.add_argument("directory", nargs="?", default=".", help="the master's; default: .")
+        meaning = "the master's directory. Default: the current one"
+        one.add_argument("directory", nargs="?", default=".", help=meaning)
         one.add_argument("-q", "--quiet", action="store_true", help="print only errors")
     for name, flags, meaning in _FLAGS:
         parsers[name].add_argument(*flags.split(), action="store_true", help=meaning)
@@ -83,5 +84,6 @@ def parser() -> argparse.ArgumentParser:
             flag, dest="patience_s", type=float, metavar="SECONDS", help=meaning
         )
     formats = ("text", "json", "jsonl")
-    parsers["status"].add_argument("-o", "--output", choices=formats, default="text")
+    meaning = "the format of the answer. Default: text"
+    parsers["status"].add_argument("-o", "--output", choices=formats, default="text", help=meaning)
     return whole
