@@ -1,4 +1,4 @@
-"""Reads the rows of a checkpoint from a master's database. docs/reference/formats.md lists them.
+"""Reads the rows of a checkpoint from a master's database.
 
 They are the unfinished work, and what reporters look up about it. Entries that can no longer change
 are taken from the previous checkpoint.
