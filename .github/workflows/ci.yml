@@ -1,0 +1,37 @@
+# Calls the repository's own scripts. This file passes actionlint, but has not yet run on GitHub.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      # Debian 12 is the tested platform. rustup follows rust-toolchain.toml.
+      image: rust:1.95-bookworm
+      # The system tier makes network namespaces and loop devices, and its orphans need a reaper.
+      options: --privileged --init
+      volumes:
+        - /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade tests build the last release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let root use the runner's checkout
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Lints and both tiers of tests
+        run: .ci/run
