@@ -404,8 +404,8 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The first write is pending, so `first_incomplete` cannot rise. A renewal, which does not wait, thus cannot make
-        // the second write stale.
+        // The first write is pending, so `first_incomplete` cannot rise. A renewal, which does not wait, thus cannot
+        // make the second write stale.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);

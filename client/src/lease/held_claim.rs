@@ -18,7 +18,7 @@ use crate::ground::{Applied, Cause, Error};
 /// then, only the fence protects the new owner. A loss is final, and is logged as a warning.
 ///
 /// [`HeldClaim::release`] frees the change source, and dropping the handle does so in the background, as with a
-/// [`HeldLock`](crate::HeldLock). A lease's handles for one change source or group share a claim, and the last one frees
+/// [`HeldLock`](crate::HeldLock). A lease's handles for one change source or group share a claim; the last one frees
 /// it. If a call such as `claim` has also returned the bare token, only a `release` with that token frees the claim.
 #[derive(Debug)]
 #[must_use = "dropping it frees the change source"]

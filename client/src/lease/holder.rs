@@ -283,7 +283,7 @@ impl LeaseHolder {
         Ok(self.wait(&LockRequest::new(name, slots), Recipient::Caller).await?.0)
     }
 
-    /// Takes a lock under this lease if the lock is free; otherwise returns `None`. Dropping the future undoes the call.
+    /// Takes a lock under this lease if it is free; otherwise returns `None`. Dropping the future undoes the call.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::acquire`].
@@ -333,8 +333,8 @@ impl LeaseHolder {
     }
 
     /// Releases a claim if it is still held under this token. Returns whether the claim was released. Each
-    /// [`HeldClaim`] with this token is lost. If the future is dropped or the outcome is unknown, the release goes on in
-    /// the background.
+    /// [`HeldClaim`] with this token is lost. If the future is dropped or the outcome is unknown, the release goes on
+    /// in the background.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::claim`].

@@ -90,8 +90,8 @@ impl LockRequest {
         }
     }
 
-    /// Waits for the grant to a lease that has no other calls, and that joined the queue at `revision`. The event of the
-    /// grant is then enough. The lease stays queued if the future is dropped.
+    /// Waits for the grant to a lease that has no other calls, and that joined the queue at `revision`. The event of
+    /// the grant is then enough. The lease stays queued if the future is dropped.
     pub(super) async fn await_grant(&self, held: &Held, mut revision: u64) -> Result<Grant, Error> {
         loop {
             if let Some(Event::LockChanged(changed)) = event_of_grant(held, self, revision).await? {

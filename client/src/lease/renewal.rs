@@ -71,7 +71,7 @@ impl Held {
         self.client.pool().other_cluster(self.cluster.as_ref()).is_some()
     }
 
-    /// Whether the cluster has ended the lease, or is about to. A lease whose holder was only dropped lasts for its ttl.
+    /// Whether the cluster has ended the lease, or is about to. A lease whose holder was dropped lasts for its ttl.
     pub(super) fn is_over(&self) -> bool {
         self.end_if_cluster_replaced();
         match self.expiry.loss() {

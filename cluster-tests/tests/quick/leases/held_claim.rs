@@ -120,6 +120,26 @@ async fn renewal_finds_the_claim_that_an_operator_released() -> anyhow::Result<(
     site.cluster.finish().await
 }
 
+/// A future that is not `Send` would fail only in a user's build.
+#[tokio::test]
+async fn calls_for_claims_and_locks_run_in_a_task() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let calls = async move {
+        site.lease.hold_claim(site.source).await?.release().await?;
+        for wanted in site.both() {
+            let token = wanted.wait(&site.lease).await?;
+            ensure!(wanted.ask(&site.lease).await? == Some(token));
+            ensure!(wanted.release(&site.client, token).await?);
+        }
+        let (sources, own) = (site.client.change_sources(), site.lease.lease());
+        sources.set_master(site.source, site.rival.master()).await?;
+        sources.await_claim(own.id, site.source).await?;
+        ensure!(sources.stop_awaiting(own.id, site.source).await?);
+        Ok(site)
+    };
+    tokio::spawn(calls).await??.cluster.finish().await
+}
+
 // M5
 #[tokio::test]
 async fn claim_is_lost_before_expiry_gives_it_away() -> anyhow::Result<()> {
