@@ -50,7 +50,7 @@ pub trait Contents: Send {
     fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;
 }
 
-/// The conditions of a rewrite, in bytes.
+/// The conditions of a rewrite.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Terms {
     /// The rewrite pays if the database is larger than this.
@@ -59,6 +59,8 @@ pub(crate) struct Terms {
     pub(crate) copy_bytes: u64,
     /// The free space that the copy must leave.
     pub(crate) spare_bytes: u64,
+    /// The number of completed rewrites when the free space was measured, if the terms depend on it.
+    pub(crate) rewrites_seen: Option<u64>,
 }
 
 /// A new generation that is being written.

@@ -158,6 +158,22 @@ fn no_rewrite_follows_another_unless_something_has_changed() {
     }
 }
 
+// N16
+#[test]
+fn terms_from_before_the_last_rewrite_start_no_other() {
+    let temp = tempfile::tempdir().expect("a directory");
+    let mut bench = Bench::open(temp.path());
+    for (seen, rewrites) in [(0, 1), (0, 1), (1, 2)] {
+        bench.write(0..1, Some(1), &[]);
+        let state = Modelled { index: bench.index, rows: bench.rows.clone(), bodies: Vec::new() };
+        let terms = Terms { rewrites_seen: Some(seen), ..Terms::default() };
+        bench.store.rewrite_on(terms, Box::new(state));
+        bench.sync();
+        assert_eq!(bench.store.0.shared.next_generation.load(Ordering::Relaxed), 2 + rewrites);
+        wait("it is counted", || bench.store.rewrites() == rewrites);
+    }
+}
+
 #[test]
 fn a_checkpoint_that_waits_has_a_limit_and_is_dropped_at_the_end() {
     let temp = tempfile::tempdir().expect("a directory");

@@ -337,6 +337,11 @@ impl Writer {
         if self.rewrite.is_some() || has_failed || state.applied_index() != self.last_index() {
             return Ok(());
         }
+        // While two generations existed, the disk looked smaller than it is now.
+        let rewrites = self.shared.rewrites.load(Ordering::Relaxed);
+        if terms.rewrites_seen.is_some_and(|seen| seen != rewrites) {
+            return Ok(());
+        }
         // The caller may have seen the size of a generation that has been replaced since.
         if self.is_compact || !self.shared.rewrite_pays(terms) {
             return Ok(());

@@ -22,8 +22,9 @@ pub(super) fn look(node: &Node, own: &Space) {
     let is_roomy = !own.is_low && room > fresh + space::STEP_ROOM_BYTES;
     if is_roomy || own.is_low || fresh + space::STATE_LEAVES > own.floor_bytes {
         let spare_bytes = if is_roomy { own.floor_bytes } else { space::LOG_LEAVES };
-        node.store
-            .rewrite_on(Terms { above_bytes, copy_bytes: fresh, spare_bytes }, Box::new(state));
+        let rewrites_seen = Some(node.store.rewrites());
+        let terms = Terms { above_bytes, copy_bytes: fresh, spare_bytes, rewrites_seen };
+        node.store.rewrite_on(terms, Box::new(state));
     }
 }
 
