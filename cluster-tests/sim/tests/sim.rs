@@ -169,7 +169,7 @@ fn next_disk_is_lost_only_after_a_replacement() {
 // N8. With this seed, nodes still have old addresses of each other when the faults end, and search for seconds.
 #[test]
 fn nodes_with_old_addresses_find_each_other() {
-    passes(MOVING + 46);
+    passes(MOVING + 5005);
 }
 
 fn passes(seed: u64) {
