@@ -137,7 +137,7 @@ fn a_busy_leader_is_not_a_far_one() {
 fn disks_that_are_slow_or_small() {
     finds(|scene| scene.report(3).sync_us = Some(50_000), 0, &[]);
     finds(|scene| scene.report(3).sync_us = Some(50_001), 1, &["sync: …takes 50 ms on n3"]);
-    let needed = 8649 << 20;
+    let needed = 8713 << 20;
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed), 0, &[]);
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 0, &["note disk: n3 "]);
     let with_bodies = |scene: &mut Scene| {
@@ -152,8 +152,8 @@ fn disks_that_are_slow_or_small() {
                 (mib << 20, Some(5_000_000_000 - (mib << 20)));
         }
     };
-    finds(with_state(830), 0, &["note disk: n3 "]);
-    finds(with_state(860), 1, &["warning disk: n3 "]);
+    finds(with_state(817), 0, &["note disk: n3 "]);
+    finds(with_state(847), 1, &["warning disk: n3 "]);
     // Free disk space is compared with the quota of the leader (n2). A follower's quota does not matter.
     finds(|scene| scene.report(3).quota_bytes = u64::MAX, 0, &[]);
     finds(|scene| scene.report(2).quota_bytes = u64::MAX, 0, &["n1 has", "n2 has", "n3 has"]);

@@ -175,7 +175,12 @@ class Rig:
             logs = (f"--- {one.path}\n{one.log()[-3000:]}" for one in self.hosts)
             return "\n".join([what, *logs])
 
-        return wait_until(condition, explained, seconds)
+        # A queue of builds may be long, so the limit counts from the last step.
+        steps = self.path / "steps"
+        while not (found := condition()):
+            size = steps.stat().st_size
+            wait_until(lambda: steps.stat().st_size != size or condition(), explained, seconds)  # noqa: B023
+        return found
 
     def hold(self, *names):
         for name in names:

@@ -47,6 +47,8 @@ class Case(unittest.TestCase):
 
     async def drain(self, old, heir):
         """Returns when the heir is active. The old master does not exit."""
+        # If the heir stopped first, the role would come back.
+        self.addCleanup(self.stop, old)
         old.botmaster.cleanShutdown(stopReactor=False)
         await until(lambda: self.layout.is_at_work(heir), "the heir is active")
 

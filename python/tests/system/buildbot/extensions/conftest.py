@@ -17,11 +17,19 @@ import sqlalchemy as sa
 from buildbot.db.model import Model
 
 from tests.support.checkout import ROOT
-from tests.support.cluster import data_directory, run_cluster
+from tests.support.cluster import Cluster, data_directory, run_cluster
 
 from ..servers import PostgreSQL, running
 from ..site.machines import switch
 from .layouts import SETTINGS, STOCK
+
+
+class LoneNode(Cluster):
+    """Starts without a client, whose thread stays in the network in which it first ran."""
+
+    def form(self):
+        self._spawn(0, self._first_verb(0))
+        self._wait_until_ready(0)
 
 
 class Trials(contextlib.ExitStack):
@@ -84,7 +92,7 @@ def trials():
     # Buildbot's tests listen on all addresses.
     with (
         switch(),
-        run_cluster(1) as cluster,
+        run_cluster(1, kind=LoneNode) as cluster,
         data_directory() as directory,
         Trials(cluster.text, directory) as made,
     ):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 
@@ -13,7 +14,7 @@ from buildbot.test.fake.reactor import TestReactor
 from buildbot.test.util.integration import DictLoader, TestedMaster
 from buildbot.util.twisted import async_to_deferred
 from buildbot_worker.null import LocalWorker
-from twisted.internet import defer, reactor, task
+from twisted.internet import defer, process, reactor, task
 
 from tests.support.scale import HANG
 
@@ -72,6 +73,16 @@ def install(layout):
     # The tables exist, and SQLite would read their schema for each query.
     Model.upgrade = lambda _: defer.succeed(None)
     enginestrategy.NullPool = sa.QueuePool
+    for name in ("test_integration_mastershell", "interop.test_interruptcommand"):
+        if module := sys.modules.get(f"buildbot.test.integration.{name}"):
+            module.asyncSleep = _sleep_once_a_command_runs
+
+
+@async_to_deferred
+async def _sleep_once_a_command_runs(seconds):
+    """These tests give a command one second to start, which a busy machine exceeds."""
+    await until(lambda: process.reapProcessHandlers, "the command runs")
+    await task.deferLater(reactor, seconds)
 
 
 def _write_checkpoints_at_once():

@@ -6,7 +6,7 @@ import dataclasses
 import shutil
 import uuid
 
-from tests.support.scale import NEVER
+from tests.support.scale import HANG, NEVER
 
 STOCK = "stock"
 SUPERVISED = "supervised"
@@ -30,7 +30,7 @@ class Supervisor:
 
     def complete(self, settings):
         place = {"endpoints": self._layout.node, "namespace": self._layout.namespace}
-        return dataclasses.replace(settings, **place, is_embedded=True)
+        return dataclasses.replace(settings, **place, lease=HANG, is_embedded=True)
 
     def has_ended(self, _epoch):
         return False
@@ -69,7 +69,7 @@ class Layout:
 
         if self.name == SUPERVISED:
             return with_plugin(site, supervisor)
-        plugin = Holdfast(self.node, namespace=self.namespace, **SETTINGS[self.name])
+        plugin = Holdfast(self.node, namespace=self.namespace, lease=HANG, **SETTINGS[self.name])
         if plugin.is_shared:
             site = {**site, "multiMaster": True, "mq": {"type": "holdfast"}}
         return {**site, "services": [*site.get("services", []), plugin]}

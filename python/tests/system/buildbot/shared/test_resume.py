@@ -16,7 +16,7 @@ from buildbot.process.results import FAILURE, WARNINGS
 
 from holdfast.buildbot.shared.retries import returns, workers
 from tests.support.buildbot.masters import Repository
-from tests.support.scale import NEVER
+from tests.support.scale import HANG, NEVER
 
 from .farm import BUILDBOTS_RACE, RETRY, SUCCESS, WORKER
 from .resuming import SECRET, notice, prepare, properties, ran, steps_of
@@ -124,7 +124,9 @@ def farm(new_farm):
             with farm.holding("reservations"):
                 farm.start()
             for name in sorted(set(KILLED) - {*LATE, "gone"}):
-                farm.wait(lambda name=name: len(farm.builds(name)) > 1, f"{name} is retried")
+                # All the others may start first.
+                what = f"{name} is retried"
+                farm.wait(lambda name=name: len(farm.builds(name)) > 1, what, 3 * HANG)
             host.ask(f"import {returns.__name__} as r; r.WAIT_MIN_S = {returns.WAIT_MIN_S}")
             farm.wait(lambda: len(farm.builds("gone")) > 1, "another worker takes the retry")
             for name in sorted(set(KILLED) - {*LATE, "rich"}):
