@@ -47,10 +47,10 @@ class Patches:
         """Restores all attributes."""
         while self._before:
             owner, name, before = self._before.pop()
-            if before is _INHERITED:
-                delattr(owner, name)
-            else:
+            if before is not _INHERITED:
                 setattr(owner, name, before)
+            elif name in vars(owner):  # The site's code may have deleted it.
+                delattr(owner, name)
 
 
 def is_of_site(function: Any) -> bool:

@@ -286,13 +286,19 @@ class Ownership:
     def _granted(self, lease: LeaseHolder) -> None:
         self._lease = lease
         note(f"lease {lease.lease.id} as master {self._name!r}")
-        introducing = defer.Deferred.fromCoroutine(self._cluster.introduce())
-        note_failure(introducing, "telling who this is")
+        spawn(self._introduce(), "telling who this is")
         self._denials.clear()
         for wish in list(self._wishes.values()):
             if wish.claim is None:
                 self._join(wish)
         self._answer_first()
+
+    async def _introduce(self) -> None:
+        try:
+            await self._cluster.introduce()
+        except HoldfastError as error:
+            # As when the master stops right after its start.
+            note(f"this master's host and directory are not stored: {error}")
 
     def _lost(self, lease: LeaseHolder, loss: Loss | None) -> None:
         if self._lease is lease:
