@@ -40,17 +40,27 @@ def wait_for_retries(rig, work, heir):
 
 
 def kill(rig, work, active, standby):
-    """Together with the leader. The dead master returns, and builds nothing of its past."""
+    active.kill()
+    took = wait_for_retries(rig, work, standby)
+    report("builds run after a kill", f"{took:.1f} s")
+    work.finish(standby)
+    active.renew().run_as("standby")
+    assert took < bound(10)
+
+
+def kill_with_leader(rig, work, active, standby):
+    """The dead master returns, and builds nothing of its past."""
     leader = rig.cluster.leader()
     active.kill()
     rig.cluster.kill(leader)
     took = wait_for_retries(rig, work, standby)
-    report("builds run after a kill", f"{took:.1f} s")
+    report("builds run after losing the leader too", f"{took:.1f} s")
     rig.cluster.up()
     active.run_as("standby")
     work.finish(standby)
     assert not active.unfinished()
-    assert took < bound(10)
+    # The node that would have seen the connection end may be the dead one.
+    assert took < bound(LEASE + 10)
 
 
 def freeze(rig, work, active, standby):
@@ -130,7 +140,17 @@ def off_and_on(rig, work, active, standby):
     work.finish(active, interruptions=2)
 
 
-FAULTS = [kill, freeze, partition, sigterm, clean_stop, heir_dies, outage, off_and_on]
+FAULTS = [
+    kill_with_leader,
+    freeze,
+    kill,
+    partition,
+    sigterm,
+    clean_stop,
+    heir_dies,
+    outage,
+    off_and_on,
+]
 
 
 @pytest.mark.parametrize("fault", scale(FAULTS, FAULTS[:2]))
