@@ -84,7 +84,17 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
 // N7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_82599bf_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    let Some(old) = released("82599bf")? else { return Ok(()) };
+    opens_whole_and_can_go_back("82599bf").await
+}
+
+// N7
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_5628c74_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("5628c74").await
+}
+
+async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
+    let Some(old) = released(release)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(&old, dir.path(), "--form").await?;
     node.fill().await?;

@@ -125,6 +125,12 @@ fn nodes_of_82599bf_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("82599bf", async |site, old| replace(site, 3, old).await)
 }
 
+// N7
+#[test]
+fn nodes_of_5628c74_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("5628c74", async |site, old| replace(site, 3, old).await)
+}
+
 fn replaced_with_a_step_back(
     release: &str,
     go_back: impl AsyncFn(&Site, &Path) -> anyhow::Result<()> + Send + Sync,
