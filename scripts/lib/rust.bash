@@ -39,9 +39,10 @@ run_tests() {
 
 run_cluster_tests() { checks run-planned cluster "$profile" --test cluster "${system[@]}"; }
 
-# All tests that start no cluster.
+# All tests that start no cluster, with the seeded ones at their full size.
 run_unit_tests() {
   local status=0
+  local -x HOLDFAST_TIER=system
   checks run-planned unit "$profile" "${library_tests[@]}" || status=$?
   checks run-planned unit "$profile" "${other_tests[@]}" && return "$status"
 }

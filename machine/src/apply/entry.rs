@@ -309,7 +309,8 @@ mod tests {
 
     #[test]
     fn an_entry_beyond_its_limit_is_an_error() {
-        let requests = all(&"n".repeat(DECODE_BYTES_MAX / 2));
+        // The commit has its text 61 times.
+        let requests = vec![request(Command::Stm(commit(&"n".repeat(DECODE_BYTES_MAX / 60))))];
         let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
         assert!(matches!(entry.encode(), Err(CodecError::TooLong { .. })));
         let bytes = vec![ENTRY_VERSION; DECODE_BYTES_MAX + 1];

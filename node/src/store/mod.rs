@@ -49,6 +49,8 @@ mod state;
 pub mod sync;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tier;
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};

@@ -1,7 +1,7 @@
 //! Seeded model tests that compare the stores with ordered maps, across restarts.
 //!
 //! Each test runs random calls against a store and a `BTreeMap`, and compares what can be read. Every failure message
-//! includes the seed. Add a failing seed to `SEEDS`.
+//! includes the seed. Add a failing seed to `seeds`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,13 +11,17 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::tier::by_tier;
 use super::{
     BodyChange, Contents, DataDir, Done, EachRow, Hash, LogStart, LogStore, Pin, RowChange,
     StateStore,
 };
 
-const SEEDS: std::ops::Range<u64> = 0..6;
 const STEPS: u32 = 400;
+
+fn seeds() -> std::ops::Range<u64> {
+    0..by_tier(6, 1)
+}
 
 type RowMap = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
@@ -63,7 +67,7 @@ fn value(random: &mut StdRng) -> Vec<u8> {
 
 #[test]
 fn the_log_is_a_map_from_index_to_entry() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());
@@ -148,7 +152,7 @@ fn assert_bodies(state: &StateStore, bodies: &BodyMap, at: &str) {
 /// Adds and removes bodies while readers pin states. In between, restarts the store and installs snapshots.
 #[test]
 fn every_pinned_state_has_its_bodies() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());
@@ -219,7 +223,7 @@ fn every_pinned_state_has_its_bodies() {
 
 #[test]
 fn the_state_is_a_map_of_rows_at_one_applied_index() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());

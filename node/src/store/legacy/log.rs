@@ -196,6 +196,7 @@ mod tests {
     use crate::store::LogStore;
     use crate::store::dir::layout::{Layout, LogFormat};
     use crate::store::state::rows::LARGE_BYTES;
+    use crate::store::tier::by_tier;
 
     fn open(path: &Path) -> DataDir {
         DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).expect("open")
@@ -304,8 +305,8 @@ mod tests {
         let whole = fs::read(&file).expect("read");
         let used = whole.iter().rposition(|byte| *byte != 0).expect("it is used");
         let mut random = StdRng::seed_from_u64(7);
-        let mut refused = 0;
-        for _ in 0..100 {
+        let (tries, mut refused) = (by_tier(100, 8), 0);
+        for _ in 0..tries {
             let mut damaged = whole.clone();
             let at = random.random_range(0..=used);
             damaged[at] ^= 1 << random.random_range(0..8);
@@ -317,7 +318,7 @@ mod tests {
                 assert!(error.to_string().contains("log/db is damaged"), "{error}");
             }
         }
-        assert!(refused >= 99, "{refused} of 100 were refused");
+        assert!(refused >= tries - 1, "{refused} of {tries} were refused");
         fs::write(&file, whole).expect("write");
         assert_whole(temp.path());
     }

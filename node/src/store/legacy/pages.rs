@@ -184,6 +184,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::store::tier::by_tier;
 
     const SEGMENT: usize = 1 << 17;
     /// The page size. If a process is killed during a write, the kernel ends that write at a page boundary.
@@ -252,9 +253,11 @@ mod tests {
         let mut before = log.write(0..0);
         for row in (0..6000).step_by(20) {
             let after = log.write(row..row + 20);
-            checked(&after).unwrap_or_else(|error| panic!("after row {row}: {error}"));
-            checked(&torn(&before, &after, &mut random))
-                .unwrap_or_else(|error| panic!("at row {row}: {error}"));
+            if row % by_tier(20, 300) == 0 {
+                checked(&after).unwrap_or_else(|error| panic!("after row {row}: {error}"));
+                checked(&torn(&before, &after, &mut random))
+                    .unwrap_or_else(|error| panic!("at row {row}: {error}"));
+            }
             before = after;
         }
         let newest = before.chunks(SEGMENT).filter_map(Segment::parse).map(|head| head.lsn).max();

@@ -13,6 +13,7 @@ use super::frame::{Kind, Record};
 use super::replay;
 use super::summary::Summary;
 use super::tip::{FILE_BYTES, MARK_BLOCK_BYTES, Tip};
+use crate::store::tier::by_tier;
 use crate::store::{Fault, StoreError};
 
 /// The unit that a disk writes atomically.
@@ -162,7 +163,7 @@ fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) ->
 // G1
 #[test]
 fn after_a_power_cut_all_that_was_synced_is_there() {
-    for seed in 0..30 {
+    for seed in 0..by_tier(30, 4) {
         let mut run = Run::new(seed);
         let mut removed = Image::new();
         for step in 0..40 {
