@@ -1,4 +1,4 @@
-"""``.ci/run`` gets the released programs that it can, and says which ones it leaves out."""
+"""``.ci/run`` gets the releases that it can, names the others, and ends with the demos."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.checkout import ROOT
 
-REAL = [".ci/run", "scripts/releases", "scripts/lib/phases.bash"]
+REAL = [".ci/run", "scripts/releases", "scripts/lib/phases.bash", "scripts/lib/rust.bash"]
 STAND_INS = {
     "scripts/lib/packages": "",
     "scripts/lib/summary": "",
@@ -18,6 +18,8 @@ STAND_INS = {
         echo "tests: optional=$HOLDFAST_RELEASES_OPTIONAL"
         all_passed
     """,
+    "target/debug/holdfast": 'echo "holdfast $1" && [[ $BROKEN != demo ]]',
+    "scripts/demo-site": 'echo "site on $HOLDFAST_BINARY" && [[ $BROKEN != site ]]',
     "bin/xz": 'cat "$3"',
     "bin/cargo": 'mkdir -p "$7/release" && printf built >"$7/release/holdfast"',
 }
@@ -79,3 +81,9 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
     before, after = source.run(".ci/run").split("first build")
     assert re.findall(rf"left out (\w+).*{remedy}", before) == COMMITS
     assert "tests: optional=true\n" in after
+
+
+@pytest.mark.parametrize("broken", ["demo", "site"])
+def test_failed_demo_fails_the_run(source, broken):
+    said = source.run(".ci/run", code=1, CI="true", BROKEN=broken)
+    assert re.search(r"tests: .*holdfast demo.*site on .*/target/debug/holdfast", said, re.DOTALL)
