@@ -1,13 +1,13 @@
 """Mutation testing: draws defects by seed, and counts those that the quick Buildbot tests notice.
 
 A defect is a dropped guard, or a dropped operand of "and" or "or". Each is planted alone, in a copy
-of the checkout. The exit code is 1 if the tests notice fewer than four in five.
+of the checkout, and tested in a PID namespace.
+The exit code is 1 if the tests notice fewer than four in five.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import os
 import random
 import re
@@ -28,6 +28,11 @@ TESTS = Path("python/tests/quick/buildbot")
 WITH_PROCESSES = [TESTS / "test_failover.py", *TESTS.glob("connectors/test_sql*.py")]
 """These start masters or commands, so they are left out."""
 SHARE_MIN = 0.8
+CONFINED = [
+    *("unshare", "--map-current-user", "--pid", "--mount-proc", "--kill-child"),
+    *("setsid", "sh", "-c", '"$@"; exit', "sh"),
+]
+"""A supervisor with a defect may kill any process that it sees. The shell reaps orphans."""
 
 
 def main() -> int:
@@ -45,6 +50,8 @@ def main() -> int:
     tests = [one for one in _files(options.tests, "test_*.py") if one not in WITH_PROCESSES]
     if not tests:
         sys.exit("defects: --tests names no test that runs in one process")
+    if subprocess.run([*CONFINED, "true"], check=False).returncode:
+        sys.exit("defects: cannot make a PID namespace for the tests; try it as root")
     _prepare()
     with tempfile.TemporaryDirectory() as scratch:
         copy = Path(scratch, "checkout")
@@ -128,24 +135,19 @@ def _first_failure(copy: Path, tests: list[Path]) -> str | None:
     unwanted = r"HOLDFAST_(?!BINARY$)|PYTHONDONTWRITEBYTECODE"
     command = [os.path.abspath("target/python/buildbot/bin/python"), "-m", "pytest"]
     command += ["-qx", "-rfE", "--tb=no", "--color=no", f"--basetemp={copy.with_name('tmp')}"]
-    with tempfile.TemporaryFile("w+", errors="replace") as output:
-        pytest = subprocess.Popen(
-            [*command, *(test.relative_to("python") for test in tests)],
-            cwd=copy / "python",
-            env={name: value for name, value in os.environ.items() if not re.match(unwanted, name)},
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            process_group=0,
-        )
-        try:
-            code = pytest.wait()
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(pytest.pid, signal.SIGKILL)
-        output.seek(0)
-        named = re.search(r"^(?:FAILED|ERROR) (\S+)", output.read(), re.MULTILINE)
-    return None if code == 0 else named[1] if named else f"pytest (exit code {code})"
+    ended = subprocess.run(
+        [*CONFINED, *command, *(test.relative_to("python") for test in tests)],
+        cwd=copy / "python",
+        env={name: value for name, value in os.environ.items() if not re.match(unwanted, name)},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        errors="replace",
+        check=False,
+    )
+    if ended.returncode == 0:
+        return None
+    named = re.search(r"^(?:FAILED|ERROR) (\S+)", ended.stdout, re.MULTILINE)
+    return named[1] if named else f"pytest (exit code {ended.returncode})"
 
 
 if __name__ == "__main__":

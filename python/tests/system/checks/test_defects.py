@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 
@@ -51,6 +52,13 @@ def test_nothing_counts_while_a_test_fails_by_itself(defects):
     said = defects("False", "python/rule.py", code=1)
     assert "test_rule.py::test fails without a defect" in said
     assert "noticed" not in said
+
+
+def test_defect_cannot_see_other_processes(defects):
+    is_apart = (
+        f"__import__('os').readlink('/proc/1/ns/pid') != {os.readlink('/proc/self/ns/pid')!r}"
+    )
+    assert "noticed 0 of 1" in defects(is_apart, "python/rule.py", "--count=1", code=1)
 
 
 @pytest.mark.parametrize("path", ["python/missing", "python/../scripts"])
