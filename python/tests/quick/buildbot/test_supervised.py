@@ -16,8 +16,6 @@ from holdfast.buildbot import Holdfast, adapter
 from holdfast.buildbot.core.outage import Outage, outage_of
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.supervised.configuration import with_plugin
-from holdfast.buildbot.supervisor import directory, neighbours, processes
-from holdfast.buildbot.supervisor.wire import Failure
 from tests.support.checkout import ROOT
 
 WRITER = """
@@ -136,47 +134,3 @@ def test_only_a_locked_sqlite_database_holds_up_all_calls(tmp_path, statement, o
         with pytest.raises(sa.exc.OperationalError) as raised:
             conn.exec_driver_sql(statement)
     assert outage_of(raised.value) is outage
-
-
-def test_pause_before_a_start_doubles_up_to_its_limit(monkeypatch):
-    backoff, pauses = processes.Backoff(), []
-    for was_sound in [False] * 8 + [True]:
-        monkeypatch.setattr(processes.time, "monotonic", lambda: 0)
-        backoff.ended(was_sound=was_sound)
-        for now in range(100):
-            monkeypatch.setattr(processes.time, "monotonic", lambda now=now: now)
-            if backoff.is_due:
-                pauses.append(now)
-                break
-    assert pauses == [0, 1, 2, 4, 8, 16, 30, 30, 0]
-
-
-def test_directory_of_a_worker_is_refused(tmp_path, monkeypatch):
-    """A start would replace the worker's pid file."""
-    monkeypatch.chdir(tmp_path)
-    directory.TAC.write_text("application = service.Application('buildbot-worker')")
-    with pytest.raises(Failure, match="is the directory of a worker"):
-        directory.enter(".")
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="the supervisor runs only on Linux")
-@pytest.mark.parametrize(
-    ("command", "is_master"),
-    [
-        ("buildbot start --nodaemon .", True),
-        ("twistd --pidfile= -ny buildbot.tac", True),
-        ("holdfast-buildbot start --nodaemon .", False),
-        ("buildbot checkconfig .", False),
-        ("pager twistd.log buildbot.tac", False),
-    ],
-)
-def test_stock_master_is_found_without_a_pid_file(tmp_path, monkeypatch, command, is_master):
-    monkeypatch.chdir(tmp_path)
-    program, *rest = command.split()
-    (tmp_path / program).write_text("print(flush=True), input()")
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, tmp_path / program, *rest], **pipes) as process:
-        process.stdout.readline()
-        found = neighbours.stock_master()
-        process.communicate(b"\n")
-    assert found == (process.pid if is_master else None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import socket
 from dataclasses import replace
@@ -10,10 +11,20 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from holdfast.buildbot.supervisor import answers, directory, memory, processes, site, status
-from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, Channel, Failure, Report
+from holdfast.buildbot.supervisor.wire import (
+    ACTIVE,
+    DRAINING,
+    STANDBY,
+    STARTING,
+    Channel,
+    Failure,
+    Report,
+)
 
 MIB = 1 << 20
 MASTER_MIB = 100
+FIRST_NODE_PID = 1000
+NEW = {"python": "/new/python", "variables": {"PYTHONPATH": "/release-2"}}
 
 
 def put(folder, files):
@@ -23,15 +34,16 @@ def put(folder, files):
 
 
 class Process:
-    """A master. It ends at SIGKILL, and only notes other signals."""
+    """A master. It ends at SIGKILL unless it waits for a disk, and only notes other signals."""
 
     def __init__(self, pid, command, env):
         self.pid, self.python, self.env = pid, command[0], env
         self.channel = Channel(socket.socket(fileno=os.dup(int(command[3]))))
+        self.loans = Channel(socket.socket(fileno=os.dup(int(command[4]))))
         self.report = Report(pulse=0, has_machines=False)
         self.signals = []
         self.code = self.returncode = None
-        self.is_stopped = self.is_blocked = self.holds_pythons_lock = False
+        self.is_stopped = self.is_blocked = self.holds_pythons_lock = self.waits_for_disk = False
 
     def says(self, **changes):
         self.report = replace(self.report, **changes)
@@ -53,19 +65,19 @@ class Process:
 
     def run(self):
         if self.code is None and not (self.is_stopped or self.holds_pythons_lock):
-            self.says(pulse=self.report.pulse + (not self.is_blocked))
+            if self.report.pulse is not None:
+                self.says(pulse=self.report.pulse + (not self.is_blocked))
             self.channel.send(self.report)
 
 
-class NoNode:
-    pid = trouble = None
-    endpoint = ""
+class NodeProcess:
+    """The embedded node. It is started only in a directory with a control socket."""
 
-    def step(self, *_):
-        pass
-
-    def status(self):
-        return None
+    def __init__(self, pid, command, env):
+        self.pid, self.env, self.starts_empty = pid, env, "--form" in command
+        self.signals = []
+        self.code = self.returncode = None
+        self.waits_for_disk = False
 
 
 class Command:
@@ -87,13 +99,15 @@ class Command:
 
 class Machine:
     def __init__(self, monkeypatch):
-        self.now, self.all, self._commands = 0, [], []
+        self.now, self.all, self.nodes, self._commands = 0, [], [], []
+        self.swept, self.free_mib, self.programs = [], 10_000, {"holdfast": "/bin/holdfast"}
         for name in ("spawn", "send", "reaped", "is_stopped"):
             monkeypatch.setattr(processes, name, getattr(self, f"_{name}"))
-        monkeypatch.setattr(processes, "end_session", lambda _: None)
+        monkeypatch.setattr(processes, "end_session", self.swept.append)
         monkeypatch.setattr(processes, "Sweeper", lambda _: SimpleNamespace(watch=lambda _: None))
         monkeypatch.setattr(processes, "time", SimpleNamespace(monotonic=lambda: self.now))
-        monkeypatch.setattr(site, "Node", lambda _: NoNode())
+        monkeypatch.setattr(shutil, "disk_usage", self._disk_usage)
+        monkeypatch.setattr(shutil, "which", lambda name, **_: self.programs.get(name))
         monkeypatch.setenv("SECRET", "of the site")
         monkeypatch.setenv("PYTHONPATH", "/release-1")
         self.proc, self.limit_mib = Path("proc").absolute(), None
@@ -107,6 +121,7 @@ class Machine:
             twin.ended(0)
         for one in self.all:
             one.channel.socket.close()
+            one.loans.socket.close()
 
     @property
     def living(self):
@@ -154,6 +169,32 @@ class Machine:
         self.wait()
         return three
 
+    def pass_trial(self):
+        trial = self.started()
+        assert self.orders(trial).is_trial
+        trial.says(role=STANDBY, is_stopping=True, files={"master.cfg": "2", "own.py": "2"}).exits()
+        self.wait()
+
+    def queue(self):
+        """Returns the active master, and the first master of a restart whose caller has gone."""
+        _, active, standby = self.trio()
+        self.ask("restart", **NEW)
+        self.pass_trial()
+        standby.exits()
+        return active, self.started()
+
+    def obey(self, one):
+        """Takes a process one step further."""
+        role = one.report.role
+        if role == STARTING and self.orders(one).is_trial:
+            one.says(role=STANDBY, is_stopping=True).exits()
+        elif role == STARTING:
+            one.stands_by()
+        elif one.signals:
+            one.drains() if role == ACTIVE else one.exits()
+        elif all(other.report.role != ACTIVE for other in self.living):
+            one.leads()
+
     def ask(self, command, **request):
         self._commands.append(
             Command(answers.to({"command": command, "python": None, **request}, self.site))
@@ -169,18 +210,26 @@ class Machine:
     def log(self):
         return directory.LOG.read_text()
 
+    def _disk_usage(self, _):
+        return SimpleNamespace(free=self.free_mib * MIB)
+
     def _spawn(self, command, env, **_):
+        if command[1] == "serve":
+            self.nodes.append(NodeProcess(FIRST_NODE_PID + len(self.nodes), command, env))
+            return self.nodes[-1]
         put(self.proc, {f"{len(self.all)}/status": f"RssAnon:\t{MASTER_MIB * 1024} kB"})
         self.all.append(Process(len(self.all), command, env))
         return self.all[-1]
 
     def _send(self, pid, number):
-        self.all[pid].signals.append(number)
-        if number == signal.SIGKILL:
-            self.all[pid].code = -number
+        (process,) = (one for one in self.all + self.nodes if one.pid == pid)
+        process.signals.append(number)
+        if number == signal.SIGKILL and not process.waits_for_disk:
+            process.code = -number
 
     def _reaped(self):
-        return [(x.pid, x.code) for x in self.all if x.code is not None and x.returncode is None]
+        ended = (one for one in self.all + self.nodes if one.code is not None)
+        return [(one.pid, one.code) for one in ended if one.returncode is None]
 
     def _is_stopped(self, pid):
         return self.all[pid].is_stopped

@@ -8,9 +8,9 @@ from signal import SIGTERM, SIGUSR1
 import pytest
 
 from holdfast.buildbot.supervisor import memory
+from holdfast.buildbot.supervisor.wire import STANDBY
 
-from .machine import MIB, put
-from .test_restarts import pass_trial
+from ..rules.machine import MIB, put
 
 V2 = {"memory.max": 256 * MIB, "memory.current": 200 * MIB, "memory.swap.max": 0}
 V1 = {"memory.limit_in_bytes": 256 * MIB, "memory.usage_in_bytes": 200 * MIB}
@@ -88,10 +88,10 @@ def test_restart_gets_by_with_two_masters_and_says_so(machine, limit_mib, is_at_
 def test_second_restart_is_queued_without_a_master_unless_it_is_urgent(machine):
     _, old, active = drain_without_room(machine)
     restart = machine.ask("restart")
-    pass_trial(machine)
+    machine.pass_trial()
     assert ("queued" in restart.said, machine.living) == (True, [old, active])
     machine.ask("restart", is_urgent=True)
-    pass_trial(machine)
+    machine.pass_trial()
     machine.all[-1].stands_by()
     machine.wait()
     assert active.signals == [SIGTERM]
@@ -122,3 +122,47 @@ def test_kernel_takes_idle_masters_first(machine):
     machine.ask("restart")
     files = [machine.proc / f"{one.pid}/oom_score_adj" for one in (*masters, machine.started())]
     assert [one.read_text() for one in files] == ["-5", "-5", "1000", "1000"]
+
+
+def test_rank_is_written_only_when_a_living_master_changes_its_role(machine):
+    """An operator may have chosen another rank, and the pid of a reaped master may be reused."""
+    active, standby = machine.pair()
+    files = [machine.proc / f"{one.pid}/oom_score_adj" for one in (active, standby)]
+    for file in files:
+        file.write_text("7")
+    standby.leads().exits(1)
+    machine.site.step(1)
+    machine.wait()
+    assert [one.read_text() for one in files] == ["7", "7"]
+
+
+@pytest.mark.parametrize(
+    "report", [{"role": STANDBY}, {"is_stopping": True}, {"role": STANDBY, "is_stopping": True}]
+)
+def test_standby_that_is_about_to_get_the_role_keeps_its_memory(machine, report):
+    machine.limit_mib = 250
+    active, standby = machine.pair()
+    assert machine.warnings() == ""
+    active.says(**report)
+    machine.ask("restart")
+    machine.started()
+    assert standby.signals == []
+
+
+def test_restart_says_that_it_waits_for_the_memory_of_the_standby(machine):
+    machine.limit_mib = 250
+    machine.pair()
+    restart = machine.ask("restart")
+    machine.wait()
+    assert restart.said.startswith("the standby ends before the new master starts")
+
+
+@pytest.mark.parametrize(
+    ("root", "kind"),
+    [("/", "cgroup cgroup rw,cpu"), ("/pod", "cgroup cgroup rw,memory"), ("/", "cgroup2 none rw")],
+)
+def test_limits_of_other_cgroups_do_not_count(tmp_path, monkeypatch, root, kind):
+    monkeypatch.setattr(memory, "PROC", tmp_path)
+    mount = f"9 1 0:9 {root} {tmp_path} rw - {kind}\n"
+    put(tmp_path, {"self/mountinfo": mount, "self/cgroup": "4:memory:/site\n", **V1, **V2})
+    assert memory.free_bytes() == math.inf

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from signal import SIGKILL, SIGTERM, SIGUSR1
 
 import pytest
@@ -81,11 +82,12 @@ def test_start_of_a_replacement_has_a_limit_that_doubles(machine, good_s, limit_
     hanging = machine.started()
     first.exits(1)
     for limit in (limit_s, 2 * limit_s):
+        hanging.says(last_line="loading")
         machine.wait(limit - 10, step=5)
         assert machine.living == [hanging]
         machine.wait(12)
         assert hanging.signals == [SIGKILL]
-        assert f"has not started within {limit} s" in machine.warnings()
+        assert f"has not started within {limit} s. Its last line: loading" in machine.warnings()
         (hanging,) = machine.living
 
 
@@ -119,3 +121,90 @@ def test_stop_ends_the_standby_first_and_starts_nothing(machine, is_clean, numbe
     active.exits()
     machine.wait()
     assert (stop.said, machine.living) == ("Stopped.", [])
+
+
+@pytest.mark.parametrize("order", [(True, False), (False, True)])
+def test_stop_overrides_a_clean_stop_in_either_order(machine, order):
+    active, standby = machine.pair()
+    for is_clean in order:
+        machine.ask("stop", is_clean=is_clean)
+        machine.wait()
+    standby.exits()
+    machine.wait()
+    assert active.signals == [SIGTERM]
+
+
+@pytest.mark.parametrize(("is_urgent", "signals"), [(False, [SIGUSR1] * 2), (True, [SIGTERM])])
+def test_clean_stop_repeats_only_the_signal_of_a_drain(machine, is_urgent, signals):
+    _, old, heir = machine.hand_over(is_urgent=is_urgent)
+    heir.leads()
+    machine.ask("stop", is_clean=True)
+    machine.wait(3)
+    assert old.signals == signals
+
+
+def test_hung_master_is_killed_once_even_if_it_is_slow_to_die(machine):
+    active, _ = machine.pair()
+    active.says(is_hung=True).waits_for_disk = True
+    machine.wait(5)
+    assert (active.signals, machine.log().count("killing master 1")) == ([SIGKILL], 1)
+
+
+@pytest.mark.parametrize(("code", "is_swept"), [(0, False), (1, True), (-SIGKILL, True)])
+def test_commands_of_a_master_are_killed_only_after_a_crash(machine, code, is_swept):
+    active, _ = machine.pair()
+    active.exits(code)
+    machine.wait()
+    assert (active.pid in machine.swept) == is_swept
+
+
+def test_master_that_fails_again_and_again_is_started_ever_more_slowly(machine):
+    active, _ = machine.pair()
+    for _ in range(20):
+        for one in set(machine.living) - {active}:
+            one.exits(1)
+        machine.wait(1)
+    assert len(machine.all) == 2 + 5
+
+
+def test_limit_of_a_start_doubles_beside_an_active_master_and_never_applies_to_it(machine):
+    first = machine.started()
+    machine.wait(100, step=50)
+    first.leads()
+    standby = machine.started().stands_by()
+    machine.wait()
+    standby.exits(1)
+    machine.wait(230, step=10)
+    assert "has not started within 120 s. Its last line: none" in machine.warnings()
+    assert first.signals == []
+
+
+@pytest.mark.parametrize(("pulse", "signals"), [(0, [SHOW_THREADS]), (None, [])])
+def test_stack_is_asked_for_before_a_short_watchdog_but_not_of_release_0_5(machine, pulse, signals):
+    active, _ = machine.pair()
+    active.says(watchdog_s=10, pulse=pulse).holds_pythons_lock = True
+    active.channel.send(active.report)
+    machine.wait(11)
+    assert active.signals == signals
+
+
+def test_master_of_release_0_5_lives_by_its_reports_alone(machine):
+    active, _ = machine.pair()
+    active.says(watchdog_s=10, pulse=None)
+    machine.wait(20)
+    assert active.signals == []
+
+
+def test_stack_of_a_master_is_logged_once(machine):
+    active, _ = machine.pair()
+    os.write(machine.orders(active).stacks, b"in poll\n")
+    machine.wait()
+    assert machine.log().split("is busy or blocked here:\n")[1:] == ["in poll\n"]
+
+
+def test_master_gets_orders_only_when_they_change(machine):
+    active, _ = machine.pair()
+    active.channel.socket.setblocking(False)
+    assert active.channel.receive()[-1]["living"] == [1, 2]
+    machine.wait()
+    assert active.channel.receive() == []

@@ -12,14 +12,7 @@ from holdfast.buildbot.supervisor import legacy, site, status
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure
 
-NEW = {"python": "/new/python", "variables": {"PYTHONPATH": "/release-2"}}
-
-
-def pass_trial(machine):
-    trial = machine.started()
-    assert machine.orders(trial).is_trial
-    trial.says(role=STANDBY, is_stopping=True, files={"master.cfg": "2", "own.py": "2"}).exits()
-    machine.wait()
+from ..rules.machine import NEW
 
 
 def test_active_master_hands_over_only_when_the_heir_is_ready_and_has_no_rival(machine):
@@ -109,7 +102,7 @@ def test_restart_fails_if_a_later_one_brings_other_code(machine):
 def test_queued_restart_names_the_builds_and_keeps_its_environment(machine):
     old, active, standby = machine.trio()
     restart = machine.ask("restart", **NEW)
-    pass_trial(machine)
+    machine.pass_trial()
     assert restart.outcome == "done"
     assert "queued: master 1 (pid 0) still finishes 1 build: nightly #7 (for 3 h)" in restart.said
     assert "restart --now" in restart.said
@@ -125,7 +118,7 @@ def test_queued_restart_names_the_builds_and_keeps_its_environment(machine):
 def test_urgent_restart_ends_the_old_masters_when_a_new_one_is_ready(machine):
     old, active, standby = machine.trio()
     restart = machine.ask("restart", is_urgent=True)
-    pass_trial(machine)
+    machine.pass_trial()
     standby.exits()
     heir = machine.started()
     assert (old.signals, active.signals) == ([SIGUSR1], [])
@@ -142,7 +135,7 @@ def test_urgent_restart_ends_the_old_masters_when_a_new_one_is_ready(machine):
 def test_release_that_passes_only_its_trial_is_given_up_with_its_urgency(machine):
     old, active, standby = machine.trio()
     restart = machine.ask("restart", **NEW, is_urgent=True)
-    pass_trial(machine)
+    machine.pass_trial()
     standby.exits()
     machine.started().says(errors=["no such plug-in"]).exits(1)
     standby = machine.started().stands_by()
@@ -150,20 +143,11 @@ def test_release_that_passes_only_its_trial_is_given_up_with_its_urgency(machine
     assert (restart.outcome, standby.python) == ("failed", active.python)
     assert "the last restart has failed" in machine.warnings()
     machine.ask("restart")
-    pass_trial(machine)
+    machine.pass_trial()
     standby.exits()
     machine.started().stands_by()
     machine.wait()
     assert (old.signals, active.signals) == ([SIGUSR1], [])
-
-
-def queue(machine):
-    """Returns the active master, and the first master of a restart whose caller has gone."""
-    _, active, standby = machine.trio()
-    machine.ask("restart", **NEW)
-    pass_trial(machine)
-    standby.exits()
-    return active, machine.started()
 
 
 def exit_codes(machine):
@@ -172,7 +156,7 @@ def exit_codes(machine):
 
 @pytest.mark.parametrize("is_given_up", [False, True])
 def test_queued_release_is_tried_a_few_times(machine, is_given_up):
-    active, _ = queue(machine)
+    active, _ = machine.queue()
     for _ in range(site.TRIES_MAX - 1 + is_given_up):
         machine.all[-1].says(errors=["the vault does not answer"]).exits(1)
         machine.wait(10)
@@ -184,13 +168,13 @@ def test_queued_release_is_tried_a_few_times(machine, is_given_up):
 
 
 def test_queued_release_is_not_tried_again_while_no_master_is_active(machine):
-    active, first = queue(machine)
+    active, first = machine.queue()
     active.exits(1), first.exits(1)
     assert machine.started().python == active.python
 
 
 def test_reconfiguration_during_a_queued_restart_counts_as_a_deploy(machine):
-    active, heir = queue(machine)
+    active, heir = machine.queue()
     heir.stands_by().says(files={"master.cfg": "2", "own.py": "2"})
     machine.ask("reconfig")
     for one, module in ((active, "1"), (heir, "2")):
@@ -295,19 +279,6 @@ def test_what_release_0_5_would_ignore_fails_beforehand(request_, cause):
         legacy.check({**usual, **request_}, running, 7)
 
 
-def obey(machine, one):
-    """Takes a process one step further."""
-    role = one.report.role
-    if role == STARTING and machine.orders(one).is_trial:
-        one.says(role=STANDBY, is_stopping=True).exits()
-    elif role == STARTING:
-        one.stands_by()
-    elif one.signals:
-        one.drains() if role == ACTIVE else one.exits()
-    elif all(other.report.role != ACTIVE for other in machine.living):
-        one.leads()
-
-
 @pytest.mark.parametrize("seed", range(20))
 def test_restarts_and_crashes_in_any_order_end_in_a_pair_on_the_newest_code(machine, seed):
     chance = random.Random(seed)
@@ -319,7 +290,7 @@ def test_restarts_and_crashes_in_any_order_end_in_a_pair_on_the_newest_code(mach
             if nth < 100 and chance.random() < 0.03:
                 one.exits(1)
             elif chance.random() < 0.4:
-                obey(machine, one)
+                machine.obey(one)
         machine.wait(1)
         slots = [x.orders.slot for x in machine.site.twins if not x.orders.is_trial]
         assert sorted(slots) == sorted(set(slots) & {1, 2, 3})

@@ -1,0 +1,94 @@
+"""D18: ``status`` shows the masters, an unfinished deploy, and each thing that is wrong."""
+
+from __future__ import annotations
+
+import os
+import re
+
+import pytest
+
+from holdfast.buildbot.supervisor import status
+from holdfast.buildbot.supervisor.wire import CONFIGURATION, FAILED_TO_ACTIVATE
+
+
+def shown(machine):
+    machine.wait()
+    return [re.sub(r"  since \S+", "", line) for line in status.text(status.of(machine.site))]
+
+
+def test_text_follows_a_deploy_and_a_stop(machine):
+    machine.trio()
+    assert shown(machine) == [
+        "Running, with a standby.",
+        "  master 1  draining   pid 0  building 1: nightly #7",
+        "  master 3  active     pid 2",
+        "  master 2  standby    pid 3",
+    ]
+    machine.ask("restart")
+    assert shown(machine)[4:] == ["A new master is starting."]
+    machine.obey(machine.all[-1])
+    verdict, _, _, standby, restart, _ = shown(machine)
+    assert verdict == "Running, without a standby."
+    assert standby == "  master 2  standby, stopping  pid 3"
+    assert restart.startswith("A restart is queued")
+    machine.ask("stop")
+    assert shown(machine)[4:] == ["The site is stopping."]
+
+
+@pytest.mark.parametrize(("is_active", "code"), [(True, 1), (False, 4)])
+def test_strict_status_fails_on_a_scheduler_but_hides_no_outage(machine, is_active, code):
+    active = machine.pair()[0].says(warnings=[f"'nightly' {FAILED_TO_ACTIVATE}OSError"])
+    if not is_active:
+        active.drains()
+    machine.wait()
+    assert status.exit_code(status.of(machine.site), is_strict=True) == code
+
+
+def test_blocked_standby_does_not_count(machine):
+    machine.pair()[1].is_blocked = True
+    machine.wait(60, step=10)
+    assert shown(machine)[0] == "Running, without a standby."
+
+
+def test_old_master_that_does_not_exit_is_named(machine):
+    machine.trio()[0].drains([])
+    machine.wait(60, step=10)
+    (warning,) = machine.warnings().splitlines()
+    assert warning.startswith("master 1 (pid 0) has no work left, and does not exit")
+
+
+def test_masters_of_another_release_are_named(machine):
+    machine.pair()[0].says(version="99.0.0")
+    assert shown(machine)[-1].startswith("warning: the masters run Holdfast 99.0.0")
+
+
+@pytest.mark.parametrize("is_writable", [True, False])
+def test_full_disk_matters_only_in_a_writable_directory(machine, monkeypatch, is_writable):
+    machine.free_mib = 0
+    monkeypatch.setattr(os, "access", lambda *_: is_writable)
+    assert ("the disk is full" in machine.warnings()) == is_writable
+
+
+def test_changed_file_is_named_once_it_is_loaded_and_outlasts_the_deployed_master(machine):
+    active = machine.started().leads().says(files={"own.py": "1"})
+    standby = machine.started().says(files={"own.py": "2"})
+    machine.wait()
+    assert machine.warnings() == ""
+    active.exits(1), standby.leads()
+    assert "nobody has deployed, in own.py." in shown(machine)[-1]
+
+
+def test_configuration_that_differs_at_each_load_is_named_only_after_a_crash(machine):
+    machine.started().leads().says(files={CONFIGURATION: "1"})
+    standby = machine.started().stands_by().says(files={CONFIGURATION: "2"})
+    machine.wait()
+    assert machine.warnings() == ""
+    standby.exits(1)
+    machine.started().stands_by().says(files={CONFIGURATION: "3"})
+    assert f"nobody has deployed, in {CONFIGURATION}." in shown(machine)[-1]
+    machine.ask("restart")
+    heir = machine.started().stands_by()
+    for digest in "45":
+        heir.says(files={CONFIGURATION: digest})
+        machine.wait()
+        assert machine.warnings() == ""
