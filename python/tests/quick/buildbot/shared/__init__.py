@@ -1,0 +1,1 @@
+"""The services and the fail-over of masters that share a database, in one process."""
