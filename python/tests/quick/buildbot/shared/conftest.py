@@ -17,12 +17,13 @@ def _database():
 
 
 @pytest.fixture
-def site(_database, tmp_path, monkeypatch):
+def site(_database, tmp_path_factory, monkeypatch):
     """Fails if a master has logged an error that the test has not taken."""
+    directory = tmp_path_factory.getbasetemp()
     # The garbage of other tests may log errors when it is collected.
     gc.disable()
     try:
-        with contextlib.closing(Site(_database, tmp_path, monkeypatch)) as made:
+        with contextlib.closing(Site(_database, directory, monkeypatch)) as made:
             yield made
             assert not made.failures, made.failures[0].getTraceback()
     finally:

@@ -199,7 +199,7 @@ class Site:
         for _ in range(STEPS_MAX):
             if is_met():
                 return
-            assert self._step() or is_met(), "it waits for something else than the database"
+            assert self._step() or is_met(), "it waits for something other than the database"
         raise AssertionError("the masters never come to rest")
 
     def settle(self):

@@ -11,10 +11,11 @@ from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.triggerable import Triggerable
 from twisted.internet.defer import FirstError
 
-from holdfast.buildbot.shared.services.holder import TenureEnded
+from holdfast.buildbot.shared.database.feed import Listing
+from holdfast.buildbot.shared.services.holder import Holder, TenureEnded
 from holdfast.buildbot.shared.services.scheduler import LAZY_S
 
-from .masters import RIVAL
+from .masters import RIVAL, START
 from .services import Scheduler, sources
 
 WRITES = {
@@ -41,12 +42,24 @@ def test_each_change_is_built_once_whoever_was_down_when_it_came(site):
 def test_change_that_commits_after_a_later_one_is_built(site):
     master = site.start(Scheduler({"a": (pause := site.pause())}))
     master.push("a", "slow", "b")
+    # No listing has a negative id.
     site.sql("UPDATE changes SET changeid = -2 WHERE changeid = 2")
     site.restart(master, Scheduler())
     site.sql("UPDATE changes SET changeid = 2 WHERE changeid = -2")
     site.wait()
     assert pause.waiting
     assert site.built() == ["a", "b", "slow"]
+
+
+def test_listing_that_was_read_for_a_later_ledger_does_not_reorder_the_changes(site):
+    web, owner = site.start(), site.start(Scheduler())
+    web.mq.impl.bus = None
+    web.push("a", "b")
+    [holder] = owner.claims.holders(Holder)
+    holder.offer({"changes": Listing(floor=1, ids=[2], at=START)}, is_enabled=True)
+    site.settle()
+    site.wait()
+    assert site.built() == ["a", "b"]
 
 
 def test_change_in_hand_is_left_to_the_next_owner_when_the_claim_is_lost(site):
