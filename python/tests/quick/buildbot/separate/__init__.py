@@ -1,0 +1,1 @@
+"""The decisions of a master with its own database, in one process."""

@@ -1,0 +1,262 @@
+"""Stand-ins for a master's reactor, database threads, network and log file.
+
+Answers of the database and the cluster arrive in the order of the calls, and take no time on the
+reactor's clock. So the load of the machine ends no time-out.
+"""
+
+# ruff: noqa: N802
+from __future__ import annotations
+
+import gc
+import math
+import queue
+import sqlite3
+import threading
+
+import sqlalchemy as sa
+from buildbot.db.model import Model
+from buildbot.db.pool import DBThreadPool
+from twisted.internet import defer, task
+from twisted.logger import formatEvent, globalLogPublisher
+
+from holdfast._claim_watch import ClaimWatch
+from holdfast._engine import loop
+from holdfast._engine.runtime import Runtime
+from holdfast.buildbot.connectors import calls
+from holdfast.buildbot.core import cluster
+from holdfast.buildbot.separate import layout
+from holdfast.errors import LimitReached, NotApplied, SessionExpired
+from tests.support.scale import HANG
+
+TURNS_MAX = 2000
+"""A master that takes more turns in one instant is in a busy loop."""
+
+
+def outage():
+    return sa.exc.OperationalError("SELECT", None, OSError("connection refused"))
+
+
+def no_leader():
+    return NotApplied("no leader")
+
+
+def no_session():
+    return SessionExpired("SESSION_EXPIRED", "the session has expired")
+
+
+def no_quota():
+    return LimitReached("QUOTA", "the quota is used up")
+
+
+class Reactor(task.Clock):
+    """Runs on the test's thread, and only when the test says so."""
+
+    def __init__(self):
+        super().__init__()
+        self.advance(1_000_000)
+        self.unanswered = set()
+        """The claims that the cluster has neither granted nor queued yet."""
+        self._turns = queue.SimpleQueue()
+
+    def callFromThread(self, function, *arguments):
+        self._turns.put(lambda: function(*arguments))
+
+    def settle(self, until=lambda: True):
+        """Runs until the master is idle and the condition holds. The clock stands still."""
+        for _ in range(TURNS_MAX):
+            self.advance(0)
+            if self._turns.empty() and not self.unanswered and until():
+                return
+            self._turns.get(timeout=HANG)()
+        raise AssertionError("the master never becomes idle")
+
+    def wait(self, seconds):
+        end = self.callLater(seconds, lambda: None)
+        self.settle()
+        while end.active():
+            self.rightNow = min(call.getTime() for call in self.calls)
+            self.settle()
+
+
+class Sqlite:
+    """One database in memory for all tests, so that each statement is compiled only once."""
+
+    def __init__(self):
+        self._used, self._empty = sqlite3.connect(":memory:"), sqlite3.connect(":memory:")
+        options = {"creator": lambda: self._used, "poolclass": sa.StaticPool}
+        self._engine = sa.create_engine("sqlite://", **options)
+        Model.metadata.create_all(self._engine, checkfirst=False)
+        self._used.backup(self._empty)
+
+    def emptied(self):
+        self._empty.backup(self._used)
+        return self._engine
+
+    def close(self):
+        self._engine.dispose()
+        self._empty.close()
+
+
+class Pool:
+    """Runs each database call in a later turn of the reactor."""
+
+    do_with_transaction = DBThreadPool.do_with_transaction
+
+    def __init__(self, engine, reactor):
+        self.engine, self._reactor = engine, reactor
+        self.calls = 0
+        self.error, self._text = None, ""
+        self._hung = None
+        sa.event.listen(engine, "before_cursor_execute", self._check)
+
+    def close(self):
+        sa.event.remove(self.engine, "before_cursor_execute", self._check)
+
+    def do(self, function, *arguments, **options):
+        def run(_result):
+            with self.engine.connect() as conn:
+                return function(conn, *arguments, **options)
+
+        self.calls += 1
+        call = defer.Deferred()
+        if self._hung is None:
+            self._reactor.callFromThread(call.callback, None)
+        else:
+            self._hung.append(call)
+        return call.addCallback(run)
+
+    def fail(self, text="", error=outage):
+        """Fails the statements that contain a text."""
+        self._text, self.error = text, error
+
+    def hang(self):
+        self._hung = []
+
+    def mend(self):
+        for call in self._hung or ():
+            self._reactor.callFromThread(call.callback, None)
+        self.error = self._hung = None
+
+    def _check(self, _conn, _cursor, statement, *_more):
+        if self.error and self._text in statement:
+            raise self.error()
+
+
+class Network:
+    """Carries the calls of the master to the real cluster, or fails them."""
+
+    def __init__(self, reactor, client, monkeypatch):
+        self._reactor, self._lease = reactor, None
+        self._tests_runtime, self._namespace = client.engine.runtime, client.namespace.encode()
+        self._is_open_ended = False
+        self.claims = []
+        """The client library's handles of all grants so far."""
+        self.failed = 0
+        self.mend()
+
+        def wrap(kind, name, wrapper):
+            real = getattr(kind, name)
+            monkeypatch.setattr(kind, name, lambda *args, **more: wrapper(real, *args, **more))
+
+        wrap(Runtime, "read", self._send)
+        wrap(Runtime, "write", self._send)
+        wrap(cluster.Cluster, "lost", self._open_ended)
+        wrap(cluster.Cluster, "hold_claim", self._hold_claim)
+        # Watches would bring their news at a time that the test does not choose.
+        monkeypatch.setattr(ClaimWatch, "start", lambda _self: None)
+        monkeypatch.setattr(cluster.Cluster, "follow_values", lambda *_: defer.Deferred())
+        for module in (cluster, calls):
+            monkeypatch.setattr(module, "deferred_of", self._deferred_of)
+        for module in (cluster, layout):
+            monkeypatch.setattr(module, "DEADLINE_S", HANG)
+            monkeypatch.setattr(module, "BRIEF_S", HANG)
+
+    def fail(self, call="", text="", error=no_leader, times=math.inf):
+        """Fails calls whose name, such as ``SetState``, and request contain the given texts."""
+        self._fault = (call, text.encode(), error, self.failed + times)
+
+    def mend(self):
+        self.fail(times=0)
+
+    def announce_grant(self):
+        """Tells the master that it is the next owner, and waits until it has reacted."""
+        count = len(self.claims)
+        loop.here().call_soon(self._lease.claims.watch.wake_all)
+        self._reactor.settle(until=lambda: len(self.claims) > count)
+
+    async def _send(self, send, runtime, call, request, *args, **more):
+        name, text, error, failed_max = self._fault
+        sent = request.SerializeToString()
+        is_masters = runtime is not self._tests_runtime and self._namespace in sent
+        if not (is_masters and self.failed < failed_max and name in call.name and text in sent):
+            return await send(runtime, call, request, *args, **more)
+        self.failed += 1
+        raise error()
+
+    def _deferred_of(self, future, _undo=None):
+        answer = defer.Deferred(lambda _: future.cancel())
+
+        def deliver():
+            if not answer.called:
+                defer.execute(future.result, HANG).chainDeferred(answer)
+
+        if self._is_open_ended:
+            future.add_done_callback(lambda _: self._reactor.callFromThread(deliver))
+        else:
+            self._reactor.callFromThread(deliver)
+        return answer
+
+    def _open_ended(self, wait, *arguments):
+        """Starts a wait during which the master counts as idle."""
+        self._is_open_ended = True
+        try:
+            return wait(*arguments)
+        finally:
+            self._is_open_ended = False
+
+    def _hold_claim(self, hold, plugins_cluster, lease, source_id, queued):
+        def answered(result=None):
+            self._reactor.unanswered.discard(holding)
+            return result
+
+        def told_to_wait():
+            answered()
+            queued()
+
+        def granted(held):
+            self.claims.append(held)
+            return held
+
+        self._lease = lease
+        holding = self._open_ended(hold, plugins_cluster, lease, source_id, told_to_wait)
+        self._reactor.unanswered.add(holding)
+        return holding.addCallback(granted).addBoth(answered)
+
+
+class Log:
+    """What the test's thread writes to Twisted's log."""
+
+    def __init__(self):
+        self.lines, self.failures = [], []
+        self._thread = threading.get_ident()
+        # The Deferreds of earlier tests log their errors when they are collected.
+        gc.disable()
+        globalLogPublisher.addObserver(self._observe)
+
+    def close(self):
+        globalLogPublisher.removeObserver(self._observe)
+        gc.enable()
+
+    def count(self, text):
+        return sum(text in line for line in self.lines)
+
+    def take_errors(self):
+        """Returns the types of the errors that were logged with a traceback since the last call."""
+        failures, self.failures = self.failures, []
+        return [failure.type for failure in failures]
+
+    def _observe(self, event):
+        if threading.get_ident() == self._thread:
+            self.lines.append(formatEvent(event))
+            if failure := event.get("log_failure") or event.get("failure"):
+                self.failures.append(failure)
