@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Callable
 
-from twisted.internet import defer
+from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
+from holdfast.buildbot.core.cluster import BRIEF_S
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import blame_database, cause_of, is_outage
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.deliveries import Deliveries
 from holdfast.buildbot.separate.poll import adding, current, run_in
 from holdfast.errors import HoldfastError
@@ -85,11 +87,7 @@ class Changes:
             # A stateless listener: its next owner will not find the change again.
             added = await run_in(adding, poll, self._add, *args, **change)
             return added
-        try:
-            await poll.marks.load(poll.claim)
-        except HoldfastError:
-            poll.is_broken = True
-            raise
+        await self._load_marks(poll)
         self._leave_to_next_owner(poll)
         poll.check()
         poll.found += 1
@@ -107,10 +105,27 @@ class Changes:
             if not self._layout.has_role:
                 await self._deliveries.finished()
             await poll.marks.put(poll, key, change)
-        except BaseException:
-            poll.is_broken = True
+        except BaseException as error:
+            # A listener that has stopped waiting for this change still adds the next one.
+            if not poll.is_over or isinstance(error, ClaimLost):
+                poll.is_broken = True
             raise
         return added
+
+    async def _load_marks(self, poll: Poll) -> None:
+        """A failure breaks a running poll. A listener waits, because nothing would restart it."""
+        while True:
+            try:
+                await poll.marks.load(poll.claim)
+            except HoldfastError as error:
+                if not poll.is_over:
+                    poll.is_broken = True
+                    raise
+                note(f"{poll.claim.source!r}: a change waits for the cluster: {error}")
+                await task.deferLater(steady(self._master.reactor), BRIEF_S)
+                poll.check()
+            else:
+                return
 
     def _leave_to_next_owner(self, poll: Poll) -> None:
         """Breaks the poll of a stopping master, if its changes can be found again."""

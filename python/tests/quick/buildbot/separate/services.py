@@ -92,6 +92,8 @@ class TimerSource(Source, ChangeSource):
 class Listener(Source, ChangeSource):
     """Handles events in a loop that its activation starts. ``force`` sends it one."""
 
+    _listening = defer.succeed(None)
+
     def begin(self):
         self._events = defer.DeferredQueue()
         self._listening = defer.ensureDeferred(self._listen())

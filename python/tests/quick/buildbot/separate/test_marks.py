@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.core.cluster import RETRY_S
+from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S
 from holdfast.buildbot.separate.marks import IDLE_POLLS_MAX
 
 from .services import FragilePoller, Listener, Pause, Poller, add, call, raising, store
@@ -118,3 +118,33 @@ def test_poller_keeps_its_marks_when_it_stores_the_state_of_another_source(world
     world.poll(add("a"), call(store(1), other), rest := Pause())
     assert (world.stored("other", "Poller"), world.marks) == ({"seen": 1}, ["a"])
     rest.end()
+
+
+@pytest.mark.parametrize(("is_lost", "changes"), [(False, ["a", "b"]), (True, ["b"])])
+def test_listener_waits_for_the_marks_while_it_has_its_claim(world, is_lost, changes):
+    world.start(Listener())
+    world.network.fail("ListState", times=1)
+    world.poll(add("a"))
+    assert world.changes == []
+    if is_lost:
+        world.lose_claim()
+    world.wait(BRIEF_S)
+    world.poll(add("b"))
+    assert world.changes == changes
+
+
+def test_activation_that_cannot_read_the_marks_stores_no_progress(world):
+    source = Listener()
+    source.at_activation += [lambda _: add("a")(source).addErrback(lambda _: None), store(1)]
+    world.network.fail("ListState", times=1)
+    world.start(source)
+    assert (world.changes, world.seen, source.activations) == ([], None, 2)
+
+
+@pytest.mark.parametrize(("kind", "changes"), [(Listener, ["a", "b"]), (Poller, ["a"])])
+def test_sites_time_out_before_a_mark_breaks_a_poll_but_no_listener(world, kind, changes):
+    world.start(kind())
+    world.network.fail("SetState", '"a"')
+    world.poll(lambda source: add("a")(source).addTimeout(RETRY_S / 2, world.reactor), add("b"))
+    world.wait(RETRY_S)
+    assert world.changes == changes
