@@ -25,7 +25,7 @@ from holdfast._engine.runtime import Runtime
 from holdfast.buildbot.connectors import calls
 from holdfast.buildbot.core import cluster
 from holdfast.buildbot.separate import layout
-from holdfast.errors import LimitReached, NotApplied, SessionExpired
+from holdfast.errors import LimitReached, NotApplied, OtherCluster, SessionExpired
 from tests.support.scale import HANG
 
 TURNS_MAX = 2000
@@ -46,6 +46,10 @@ def no_session():
 
 def no_quota():
     return LimitReached("QUOTA", "the quota is used up")
+
+
+def other_cluster():
+    return OtherCluster("OTHER_CLUSTER", "the cluster was replaced")
 
 
 class Reactor(task.Clock):
@@ -160,7 +164,7 @@ class Network:
 
         wrap(Runtime, "read", self._send)
         wrap(Runtime, "write", self._send)
-        wrap(cluster.Cluster, "lost", self._open_ended)
+        wrap(cluster.Cluster, "lost", self._lost)
         wrap(cluster.Cluster, "hold_claim", self._hold_claim)
         # Watches would bring their news at a time that the test does not choose.
         monkeypatch.setattr(ClaimWatch, "start", lambda _self: None)
@@ -213,6 +217,11 @@ class Network:
             return wait(*arguments)
         finally:
             self._is_open_ended = False
+
+    def _lost(self, lost, plugins_cluster, held):
+        if held.is_live:
+            return self._open_ended(lost, plugins_cluster, held)
+        return lost(plugins_cluster, held)
 
     def _hold_claim(self, hold, plugins_cluster, lease, source_id, queued):
         def answered(result=None):

@@ -76,6 +76,19 @@ def test_change_that_keeps_failing_is_skipped_unless_a_database_is_down(world, e
     assert world.log.take_errors() == [ValueError] * is_skipped
 
 
+def test_outage_behind_another_error_never_skips_a_change(world):
+    def wrapped():
+        world.database.fail("FROM builders")
+        return query(world.source).addErrback(raising())
+
+    world.master.db.sourcestamps.findSourceStampId = lambda **_stamp: wrapped()
+    world.start()
+    for attempt in range(ATTEMPTS_MAX):
+        assert world.poll(add("a")) == [ValueError]
+        world.wait(PAUSE_S * 2**attempt)
+    assert not world.log.count("is skipped")
+
+
 def test_listener_goes_on_after_an_event_that_fails(world):
     world.start(Listener())
     world.database.fail("FROM builders")

@@ -10,7 +10,7 @@ from holdfast.buildbot.core.outage import PAUSE_S
 from holdfast.buildbot.separate.database import LOOKS, Database, Use
 
 from .services import SOURCE
-from .surroundings import outage
+from .surroundings import no_quota, outage
 from .world import ME, RIVAL
 
 LOOK_S = 60 / LOOKS
@@ -168,6 +168,20 @@ def test_plugin_steps_back_once_if_masters_come_and_go_during_a_reconfiguration(
     world.master.initLock.release()
     world.settle()
     assert (world.owner, source.active, source.activations) == (None, True, 2)
+
+
+def test_master_opens_no_lease_if_another_arrives_while_it_cleans_up(world):
+    world.neighbour()
+    world.start()
+    world.database.fail("FROM buildrequest_claims")
+    world.neighbour(active=0)
+    world.wait(LOOK_S)
+    assert world.log.count("is not taken over yet")
+    world.network.fail("OpenLease", error=no_quota)
+    world.neighbour(8)
+    world.wait(LOOK_S + PAUSE_S)
+    assert "neighbour8 uses the same database" in why_idle(world)
+    assert world.network.failed == 0
 
 
 def test_master_claims_nothing_until_its_predecessor_counts_as_crashed(world):

@@ -76,6 +76,7 @@ def test_master_that_was_frozen_makes_no_stray_poll(world, has_begun):
 
 
 def test_broken_poll_does_not_count_as_finished(world, monkeypatch):
+    # Some pollers keep their progress in memory at this call, which also ends each activation.
     recorded = []
     monkeypatch.setattr(pollers.Poller, "polled", lambda poller: recorded.append(poller))
     world.start()
@@ -151,6 +152,29 @@ def test_source_is_deactivated_only_after_its_activation(world):
     slow.end()
     world.settle()
     assert (source.activations, source.deactivations, source.active) == (1, 1, False)
+
+
+def test_source_is_not_activated_if_its_claim_is_lost_right_after_the_grant(world):
+    class Unlucky(Poller):
+        async def _claimService(self):  # noqa: N802
+            if is_granted := await super()._claimService():
+                world.rival_claims()
+                world.lose_claim()
+            return is_granted
+
+    source = world.start(Unlucky())
+    assert (world.owner, source.activations, source.active) == (RIVAL, 0, False)
+
+
+def test_poll_that_breaks_while_its_source_steps_down_deactivates_it_once(world):
+    source = world.start()
+    source.at_deactivation.append(slow := Pause())
+    world.poll(call(world.lose_claim), query, add("a"))
+    world.wait(PAUSE_S)
+    assert (source.activations, world.owner) == (1, None)
+    slow.end()
+    world.settle()
+    assert (source.activations, source.deactivations) == (2, 1)
 
 
 def fail_polls(world, count):

@@ -9,7 +9,7 @@ from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S
 from holdfast.buildbot.separate.marks import IDLE_POLLS_MAX
 
 from .services import FragilePoller, Listener, Pause, Poller, add, call, raising, store
-from .surroundings import no_leader, no_quota, no_session
+from .surroundings import no_leader, no_quota, no_session, other_cluster
 from .world import RIVAL
 
 
@@ -88,6 +88,13 @@ def test_owner_that_was_replaced_unawares_adds_one_change_at_most(world):
     world.take_claim_away()
     assert world.poll(add("a"), add("b")) == [ClaimLost, ClaimLost]
     assert (world.changes, world.marks, world.owner, source.active) == (["a"], [], RIVAL, False)
+
+
+def test_listener_adds_nothing_more_once_its_cluster_is_replaced(world):
+    world.start(Listener())
+    world.network.fail("SetState", '"a"', other_cluster)
+    assert world.poll(add("a"), add("b")) == [ClaimLost, ClaimLost]
+    assert world.changes == ["a"]
 
 
 def test_poll_does_not_start_without_the_marks(world):

@@ -10,7 +10,7 @@ from holdfast.buildbot.core.cluster import RETRY_S
 from holdfast.errors import OtherCluster
 
 from .services import SOURCE, Listener, Pause, Poller, Scheduler, add, call, raising, read, store
-from .surroundings import no_leader, no_quota, no_session
+from .surroundings import no_leader, no_quota, no_session, other_cluster
 from .values import Value
 
 LONG_NAME = "n" * 300
@@ -109,7 +109,7 @@ def test_poll_writes_the_state_of_another_source_only_under_that_claim(world):
 
 def test_refusal_of_shared_state_is_not_reported_as_a_lost_claim(world):
     world.configure()
-    world.network.fail("SetState", error=lambda: OtherCluster("OTHER_CLUSTER", "replaced"))
+    world.network.fail("SetState", error=other_cluster)
     with pytest.raises(OtherCluster):
         Value(world).set(1)
 
