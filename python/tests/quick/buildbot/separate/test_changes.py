@@ -144,5 +144,5 @@ def test_other_consumers_get_changes_as_before(world):
     world.start()
     keys = []
     world.master.mq.startConsuming(lambda key, _: keys.append(key), ("changes", None, "new"))
-    world.poll(add("a"))
+    assert world.poll(add("a")) == [1]
     assert keys == [("changes", "1", "new")]
