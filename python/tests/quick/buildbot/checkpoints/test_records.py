@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import secrets
 
 import pytest
+from twisted.internet import defer
 
 from holdfast.buildbot.separate.standby import inbox, journal, shelf
 from holdfast.buildbot.separate.standby.inbox import Inbox
@@ -136,3 +138,26 @@ def test_inbox_gives_whole_pushes_of_its_own_cluster_in_order(stored, monkeypatc
             wait(own.remove, push, None)
         assert len(wait(stored.records)) == left
     assert "needs a later release" in own.warnings[0]
+
+
+def test_inbox_gives_no_push_before_an_older_one_that_a_list_has_missed(stored):
+    own, whole_list = Inbox(stored, "site", lambda: 0), stored.records
+    for nth in range(4):
+        wait(own.post, [{"revision": nth}])
+    pushes = sorted(wait(whole_list), key=lambda one: one.revision)
+    lists = [[pushes[1]], [pushes[0], pushes[1], pushes[3]]]
+    stored.records = lambda: defer.succeed(lists.pop(0))
+    assert [one.changes[0]["revision"] for one in wait(own.pushes)] == [0, 1]
+
+
+def test_post_is_refused_if_its_first_pieces_may_have_been_removed(stored):
+    slow = Inbox(stored, "site", itertools.count(step=inbox.POST_S + 1).__next__)
+    with pytest.raises(Refused, match="took more than 60 s"):
+        wait(slow.post, [{}])
+
+
+@pytest.mark.parametrize("changes", [None, ["text"]])
+def test_malformed_push_stays_in_the_inbox_with_a_warning(stored, changes):
+    own = Inbox(stored, "site", lambda: 0)
+    wait(stored.put, pack("1", {"to": "site", "changes": changes}), None)
+    assert (wait(own.pushes), "has no list of changes" in own.warnings[0]) == ([], True)

@@ -3,162 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 from twisted.internet import defer
 
 from holdfast.buildbot.separate.standby import board, role
-from holdfast.buildbot.separate.standby.role import DROP, KEEP, Look, Role, State
-from holdfast.buildbot.separate.standby.succession import GAP, Membership, Own, continued, founded
+from holdfast.buildbot.separate.standby.role import DROP, KEEP, State
+from holdfast.buildbot.separate.standby.succession import GAP, Membership
 from holdfast.errors import LimitReached
 
-
-class Cluster:
-    """Also the board."""
-
-    def __init__(self):
-        self.id, self.now, self.fence, self.head, self.damage = "first", 0.0, 0, None, None
-        self.queue, self.notices, self.running = [], {}, []
-
-    def get(self, key):
-        return self.notices.get(key, {})
-
-    async def put(self, key, **notice):
-        self.notices[key] = notice
-
-    def start(self, name, before=None, *, is_ending=False, **own):
-        own = replace(before.own if before else Own(name, Membership(), "schema", 0), **own)
-        self.running.append(Master(self, own, is_ending))
-        self.wait()
-        return self.running[-1]
-
-    def wait(self, seconds=3):
-        for _ in range(round(2 * seconds)):
-            self.now += 0.5
-            for one in self.running:
-                assert defer.ensureDeferred(one.role.round()).result is None
-        return [one.own.name for one in self.running if one.role.state is State.ACTIVE]
-
-    def cut(self, *masters):
-        for one in masters:
-            one.lease = None
-        self.queue = [one for one in self.queue if one.master.lease]
-
-    def kill(self, master):
-        self.cut(master)
-        self.running.remove(master)
-
-    def reconnect(self, *masters):
-        self.cut(*masters)
-        for one in masters:
-            one.lease = object()
-
-
-class Tenure:
-    def __init__(self, cluster, head):
-        self.cluster, self.head = cluster, head
-
-    @property
-    def has_claim(self):
-        return bool(self.cluster.queue) and self.cluster.queue[0] is self.claim
-
-    async def checkpoint(self):
-        if self.has_claim:
-            self.cluster.head = self.head
-
-    async def finish(self, **marks):
-        self.head = replace(self.head, is_final=True, **marks)
-        await self.checkpoint()
-
-    def end(self):
-        self.claim = None
-
-
-class Master:
-    """The duties and the ownership of a role."""
-
-    is_ready = True
-    is_idle = is_open = False
-    error = keeps_work = None
-
-    def __init__(self, cluster, own, is_ending):
-        self.cluster, self.own, self.lease, self.files = cluster, own, object(), set()
-        self.adoptions = self.ends = self.looks = 0
-        self.role = Role(self, self, cluster, lambda: cluster.now, is_ending=is_ending)
-
-    def claim_of(self, _source):
-        return next((one for one in self.cluster.queue[:1] if one.master is self), None)
-
-    async def claim(self, _source, _seconds):
-        if all(one.master is not self for one in self.cluster.queue):
-            self.cluster.queue.append(SimpleNamespace(master=self))
-
-    async def withdraw(self, _source):
-        self.cluster.queue = [one for one in self.cluster.queue if one.master is not self]
-
-    def preferred(self, head):
-        return head.first
-
-    def has_file(self, name):
-        return name in self.files
-
-    def remove_files(self):
-        found, self.files = self.files, set()
-        return found
-
-    def how(self, name):
-        return f"touch {name}"
-
-    async def look(self, _lease):
-        self.looks += 1
-        return Look(self.cluster.id, self.own, None, {}, self.cluster.head, self.cluster.damage)
-
-    async def join(self, head, _look):
-        self.own = replace(self.own, membership=Membership(head.site, master=self.own.name))
-
-    async def adopt(self, look, claim):
-        self.adoptions += 1
-        await self.serve(None)
-        head = continued(look.head, self.own) if look.head else founded(self.own)
-        await self.join(head, look)
-        self.own = replace(self.own, top=max(self.own.top, head.floor) + 1)
-        tenure = Tenure(self.cluster, replace(head, top=self.own.top))
-        await self.resume(tenure, look, claim)
-        return tenure
-
-    async def resume(self, tenure, look, claim):
-        self.cluster.fence, self.cluster.damage = self.cluster.fence + 1, None
-        tenure.claim = claim
-        tenure.head = replace(tenure.head, cluster=look.cluster, fence=self.cluster.fence)
-        await tenure.checkpoint()
-        await self.cluster.put(board.ACTIVE, fence=self.cluster.fence)
-
-    async def serve(self, _tenure):
-        if self.error:
-            raise self.error
-
-    async def start(self):
-        pass
-
-    def open(self):
-        self.is_open = True
-
-    def close(self):
-        self.is_open = False
-
-    pause = close
-
-    async def end(self, _tenure, _why):
-        assert not self.claim_of(None)
-        self.ends += 1
-
-    async def turn_off(self, tenure):
-        await tenure.finish(is_off=True)
-
-    async def leave(self, *, keeps_work):
-        self.keeps_work = keeps_work
-        self.own = replace(self.own, membership=Membership(former=self.own.membership.site))
+from .roles import Cluster
 
 
 @pytest.fixture
@@ -167,9 +21,17 @@ def site():
     return cluster, cluster.start("a", top=5), cluster.start("b")
 
 
+@pytest.fixture
+def log(monkeypatch):
+    lines = []
+    monkeypatch.setattr(role, "note", lines.append)
+    return lines
+
+
 def test_standby_reads_nothing_until_it_takes_over(site):
     cluster, a, b = site
     assert (cluster.wait(100), b.looks, b.is_open) == (["a"], 1, False)
+    assert (b.joins, cluster.puts) == (1, [board.ACTIVE])
     cluster.kill(a)
     assert (cluster.wait(0.5), b.is_open) == (["b"], True)
     assert cluster.head.floor > a.own.top + GAP
@@ -250,7 +112,7 @@ def test_nobody_adopts_from_before_a_run_on_stock(site):
     cluster.kill(b), cluster.kill(a)
     cluster.start("a", a, membership=Membership(former=cluster.head.site))
     assert "has run without standby=True" in cluster.start("b", b).role.obstacle
-    assert cluster.wait(60) == []
+    assert (cluster.wait(60), cluster.puts.count(board.OUTDATED)) == ([], 1)
 
 
 @pytest.mark.parametrize("way_out", ["time", "person", "return"])
@@ -324,6 +186,7 @@ def test_off_leaves_the_work_with_the_last_master(site, order):
     for name in order:
         one = cluster.start(name, {"a": a, "b": b}[name], is_ending=True)
         assert (one.role.state, one.is_open, one.keeps_work) == (State.OFF, True, name == "a")
+        assert one.starts == 1
     assert (cluster.head.is_off, cluster.queue) == (True, [])
     assert "has turned standby off" in cluster.start("c", b).role.obstacle
 
@@ -337,3 +200,129 @@ def test_off_without_a_checkpoint_waits_for_a_person(site, choice):
     assert (cluster.wait(60), a.keeps_work, choice in a.role.obstacle) == ([], None, True)
     a.files.add(choice)
     assert (cluster.wait(), a.is_open, a.keeps_work) == ([], True, choice == KEEP)
+
+
+@pytest.mark.parametrize(
+    ("head", "is_off"),
+    [({"is_off": True}, True), ({"schema": "old"}, True), ({"cluster": ""}, False)],
+)
+def test_off_adopts_no_checkpoint_that_is_unfit(site, head, is_off):
+    cluster, a, b = site
+    cluster.kill(b), cluster.kill(a)
+    cluster.head = replace(cluster.head, **head)
+    a = cluster.start("a", a, is_ending=True, top=0)
+    assert (a.role.state is State.OFF, a.adoptions) == (is_off, 0)
+    a.files.add(KEEP), cluster.wait()
+    assert (a.keeps_work, a.adoptions) == (True, 0)
+
+
+def test_file_does_not_turn_a_standby_off(site):
+    cluster, _, b = site
+    cluster.cut(b), b.files.add(DROP), cluster.wait()
+    assert b.role.obstacle == "cannot take over: it has no lease in the cluster"
+    assert b.role.state is State.STANDBY
+
+
+def test_outage_between_two_rounds_gives_the_head_start_too(site):
+    cluster, a, b = site
+    cluster.cut(a), cluster.reconnect(b)
+    assert (cluster.wait(role.HEAD_START_S - 1), cluster.wait()) == ([], ["b"])
+
+
+def test_restarted_master_waits_neither_for_its_head_start_nor_for_its_suspect_build(site):
+    cluster, a, b = site
+    cluster.kill(b), cluster.kill(a)
+    cluster.head = replace(cluster.head, is_suspect=True)
+    cluster.damage = "not yet"
+    a = cluster.start("a", a)
+    cluster.damage = None
+    cluster.reconnect(a)
+    assert cluster.wait(1) == ["a"]
+
+
+def test_wait_for_a_suspect_build_begins_when_the_role_is_free(site):
+    cluster, a, b = site
+    cluster.head = replace(cluster.head, is_suspect=True)
+    cluster.reconnect(b), cluster.wait(role.SUSPECT_S)
+    assert b.role.obstacle is None
+    cluster.kill(a)
+    assert cluster.wait(10) == []
+
+
+def test_paused_master_waits_for_the_claim_and_gives_up_at_a_damaged_checkpoint(site, log):
+    cluster, a, b = site
+    cluster.running.remove(b), cluster.reconnect(a), cluster.wait()
+    place = cluster.queue[1]
+    assert (cluster.wait(), a.role.state, cluster.queue[1] is place) == ([], State.PAUSED, True)
+    cluster.damage = "torn"
+    cluster.cut(b)
+    assert (cluster.wait(), a.ends, "no longer active: torn" in log) == ([], 1, True)
+
+
+def test_standby_joins_each_new_tenure_and_a_replaced_master_says_why(site, log):
+    cluster, a, _ = site
+    c = cluster.start("c")
+    cluster.reconnect(a)
+    assert (cluster.wait(), c.joins) == (["b"], 2)
+    assert "no longer active: another master has taken over" in log
+
+
+def test_hindered_standby_looks_again_from_time_to_time_and_logs_once(site, log):
+    cluster, _, _ = site
+    cluster.damage = "torn"
+    c = cluster.start("c")
+    cluster.wait(2 * role.LOOK_S)
+    assert (c.looks, log) == (3, [c.role.obstacle])
+    cluster.damage = None
+    cluster.wait(role.LOOK_S)
+    assert (c.role.obstacle, len(log)) == (None, 1)
+
+
+def test_failed_master_rests_longer_each_time_and_then_adopts(site):
+    cluster, a, b = site
+    b.error = OSError("disk is full")
+    cluster.kill(a), cluster.wait(3 * role.LOOK_S)
+    b.error = None
+    assert (b.adoptions, b.ends, cluster.wait(), cluster.head.first) == (2, 0, ["b"], "a")
+
+
+def test_wish_counts_only_for_the_preferred_master_and_the_present_tenure(site):
+    cluster, a, _ = site
+    a.is_idle = True
+    for master, tenure in (("b", cluster.head.tenure), ("a", "earlier")):
+        cluster.notices[board.WISH] = {"master": master, "tenure": tenure}
+        assert (cluster.wait(), a.ends) == (["a"], 0)
+
+
+def stop(master):
+    master.role.is_stopping = True
+    assert defer.ensureDeferred(master.role.stop()).result is None
+
+
+def test_stopped_masters_stay_out_of_the_queue(site):
+    cluster, a, b = site
+    stop(b), stop(a)
+    assert (cluster.wait(), cluster.queue, cluster.head.is_final) == ([], [], True)
+
+
+@pytest.mark.parametrize(("duty", "starts"), [("adopt", 0), ("start", 1)])
+def test_stop_during_a_take_over_opens_nothing(site, duty, starts):
+    cluster, a, b = site
+    carry_out = getattr(b, duty)
+
+    def interrupted(*arguments):
+        b.role.is_stopping = True
+        return carry_out(*arguments)
+
+    setattr(b, duty, interrupted)
+    cluster.kill(a)
+    assert (cluster.wait(), b.adoptions, b.starts, b.is_open) == ([], 1, starts, False)
+    assert not b.role.is_active
+
+
+def test_stop_during_a_slow_round_ends_the_work_once(site):
+    cluster, a, _ = site
+    look = a.look
+    a.look = lambda lease: stop(a) or look(lease)
+    cluster.cut(a), cluster.wait(), cluster.reconnect(a)
+    assert (cluster.wait(), a.role.is_stopping, a.ends) == (["b"], True, 1)

@@ -6,6 +6,7 @@ import json
 from dataclasses import replace
 
 import pytest
+import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, FAILURE, RETRY, SKIPPED, SUCCESS
 
 from holdfast.buildbot.separate.standby import adopting, local, reading
@@ -98,6 +99,7 @@ def test_heir_has_the_same_checkpoint_also_after_a_second_adoption(a, b):
     assert wait(b.db.changes.getChange, change.changeid) == change
     [stamp] = wait(b.db.buildsets.getBuildset, 2).sourcestamps
     assert wait(b.db.sourcestamps.getSourceStamp, stamp).patch.body == b"\xff"
+    assert b.sql("select count(*) from change_files") == [(1,)]
     assert b.sql("select name, pause_reason from workers where paused") == [("w", "broken")]
     assert b.sql("select name, enabled, changeid from schedulers, scheduler_changes") == [
         ("s", 0, 2)
@@ -123,6 +125,8 @@ def test_builders_keep_their_ids_and_a_virtual_build_is_retried(a, b):
     ids = {"x": 1, "virtual": 2, "only here": 4}
     for name in reversed(ids):
         b.sql(f"insert into builders_tags values (null, {b.builder(name)}, {ids[name]})")
+    b.adopt(a.read())
+    assert b.run(adopting.builder_ids) == ids
     b.adopt(a.read())
     assert b.run(adopting.builder_ids) == ids
     assert b.sql("select * from builders_tags where builderid != tagid") == []
@@ -194,6 +198,9 @@ def test_new_ids_and_numbers_skip_ahead(a):
     assert a.buildset("x", "y") == [1000, 1001]
     a.build(1000, "x"), a.build(1001, "y")
     assert a.sql("select id, number from builds order by id") == [(1000, 8), (1001, 1)]
+    a.local.floor = 2000
+    wait(a.db.builds.finishBuild, 1000, SUCCESS)
+    assert a.sql("select id from builds where results = 0") == [(1000,)]
 
 
 @pytest.mark.parametrize("change", ["masters set last_active = 1e10", "changes set changeid = 2"])
@@ -209,3 +216,50 @@ def test_run_without_the_setting_ends_the_membership(a, change):
     assert a.run(local.is_member)
     a.sql(f"update {change}")
     assert not a.run(local.is_member)
+    assert not a.run(local.is_member)
+
+
+def test_only_a_write_that_may_change_the_work_calls_for_a_checkpoint(a):
+    a.local.listen()
+    [request] = a.buildset("x")
+    buildid, before = a.build(request, "x"), a.local.writes
+    a.waiting(), wait(a.db.steps.addStep, buildid, "step", "")
+    with pytest.raises(sa.exc.IntegrityError):
+        wait(a.db.pool.do, lambda conn: conn.execute(a.db.model.steps.insert()))
+    assert a.local.writes == before
+    wait(a.db.pool.do, lambda conn: conn.execute(sa.text("delete from changes")).close())
+    assert a.local.writes > before
+
+
+def test_next_checkpoint_has_new_results_and_reads_nothing_final_again(a):
+    [request] = a.buildset("x", stamp=a.change("r").sourcestampid)
+    buildid, running = a.build(request, "x"), a.read()
+    wait(a.db.workers.findWorkerId, "w"), wait(a.db.builds.finishBuild, buildid, FAILURE)
+    a.sql("update buildsets set complete = 1")
+    ended = a.read(before=running)
+    assert (ended, ended["build/1"]["worker"]) == (a.read(), "w")
+    assert ended["builder/x"] == {"id": 1, "number": 1}
+    again = a.run(reading.read, ended, DEBTS)
+    assert all(again[key] is ended[key] for key in ("build/1", "set/1", "requests/1", "change/1"))
+
+
+def test_checkpoint_leaves_out_deleted_rows_old_parents_and_foreign_state(a, b):
+    old = a.build(*a.buildset("x"), "x", SUCCESS)
+    a.build(*a.buildset("x", parent_buildid=old), "x", SUCCESS)
+    a.sql("update buildsets set complete = 1")
+    a.state(last_build=1)
+    assert a.read()["state/site.Scheduler/s"] == {"last_build": "1"}
+    a.state(upstream_bsids=[9], lastTrigger=[[], {}, 9, None])
+    wait(a.db.schedulers.classifyChanges, wait(a.db.schedulers.findSchedulerId, "s"), {9: True})
+    wait(a.db.state.getObjectId, "s", "site.Poller")
+    kept = {"builder/x", "build/2", "set/2", "requests/2", "state/site.Scheduler/s"}
+    assert {key for key in a.read() if "/" in key} == kept
+    b.adopt(a.read())
+    assert b.sql("select parent_buildid from buildsets") == [(None,)]
+
+
+def test_returning_master_keeps_its_build_but_not_a_result_that_the_checkpoint_lacks(a):
+    buildid, checkpoint = a.build(*a.buildset("x"), "x"), a.read()
+    wait(a.db.builds.finishBuild, buildid, SUCCESS)
+    a.run(adopting.adopt, checkpoint, 2)
+    assert a.sql("select results, masterid from builds") == [(RETRY, 1)]
