@@ -1,1 +1,1 @@
-"""The decisions of masters and their supervisor: real classes, without processes or waiting."""
+"""The decisions of masters: real classes, without processes or waiting."""

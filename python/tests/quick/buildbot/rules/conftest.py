@@ -1,4 +1,4 @@
-"""Stand-ins for a machine's processes, and for the masters of one database."""
+"""Stand-ins for the masters of one database."""
 
 from __future__ import annotations
 
@@ -6,15 +6,7 @@ import contextlib
 
 import pytest
 
-from .machine import Machine
 from .masters import World
-
-
-@pytest.fixture
-def machine(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    with contextlib.closing(Machine(monkeypatch)) as made:
-        yield made
 
 
 @pytest.fixture

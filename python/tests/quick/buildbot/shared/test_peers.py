@@ -47,6 +47,8 @@ SILENCES = {
     "new cluster": (OTHER, lambda _: LIVE._replace(cluster="new"), 12),
     "shortest lease": (replace(OTHER, lease_s=0.5), lambda _: ENDED, 1),
     "standby is dead": (STANDBY, lambda _: ENDED, DEAD_S),
+    "row of 0.4.0": (replace(STANDBY, cluster=None), lambda _: LIVE, None),
+    "and a new holder": (replace(STANDBY, cluster=None, name="dead"), lambda _: LIVE, DEAD_S),
     "standby is frozen": (STANDBY, lambda at: LIVE if at < 8 else ENDED, 12),
     "standby had no lease": (replace(STANDBY, lease_id=None), lambda _: ENDED, 12),
 }

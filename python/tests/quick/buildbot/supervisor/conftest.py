@@ -10,7 +10,7 @@ import pytest
 
 from holdfast.buildbot.supervisor import command, directory, occupancy, processes
 
-from ..rules.conftest import machine  # noqa: F401 - fixture
+from .machine import Machine
 from .programs import Programs
 
 
@@ -33,6 +33,12 @@ def programs(tmp_path, monkeypatch):
     everyone = processes.everyone
     with contextlib.closing(Programs(tmp_path / "programs")) as made:
         monkeypatch.setattr(processes, "everyone", lambda: everyone() & made.pids)
+        yield made
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    with contextlib.closing(Machine(monkeypatch)) as made:
         yield made
 
 

@@ -9,7 +9,7 @@ import sys
 
 from holdfast.buildbot.supervisor import wire
 
-from ..rules.machine import put
+from .machine import put
 
 WAIT = "echo $$; read _; exit"
 """A script that names its process, and ends with its input."""

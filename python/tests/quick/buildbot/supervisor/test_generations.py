@@ -9,7 +9,7 @@ import pytest
 from holdfast.buildbot.supervisor import processes
 from holdfast.buildbot.supervisor.wire import STANDBY
 
-from ..rules.machine import NEW
+from .machine import NEW
 
 
 @pytest.mark.parametrize(("is_urgent", "signals"), [(True, [SIGTERM]), (False, [])])

@@ -10,7 +10,7 @@ import pytest
 from holdfast.buildbot.supervisor import memory
 from holdfast.buildbot.supervisor.wire import STANDBY
 
-from ..rules.machine import MIB, put
+from .machine import MIB, put
 
 V2 = {"memory.max": 256 * MIB, "memory.current": 200 * MIB, "memory.swap.max": 0}
 V1 = {"memory.limit_in_bytes": 256 * MIB, "memory.usage_in_bytes": 200 * MIB}

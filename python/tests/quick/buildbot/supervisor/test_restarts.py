@@ -12,7 +12,7 @@ from holdfast.buildbot.supervisor import legacy, site, status
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure
 
-from ..rules.machine import NEW
+from .machine import NEW
 
 
 def test_active_master_hands_over_only_when_the_heir_is_ready_and_has_no_rival(machine):

@@ -1,6 +1,6 @@
 """D18: what deploys and administrators do to a running site.
 
-The tests of this file build on each other. ``quick/buildbot/rules`` has the decisions.
+The tests of this file build on each other. ``quick/buildbot/supervisor`` has the decisions.
 """
 
 from __future__ import annotations

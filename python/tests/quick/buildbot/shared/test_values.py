@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import datetime
 import random
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import pytest
 
 from holdfast.buildbot.shared.database.ledger import GAP_S, GAPS_MAX, Cursor, Ledger
-from holdfast.buildbot.shared.database.members import Leases, Member, Sighting
 from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX
-from holdfast.buildbot.shared.failover.peers import WITHOUT_CLUSTER_S, Peers
 from holdfast.buildbot.shared.messages import batches
 from holdfast.buildbot.shared.messages.batches import Inbox, Outbox, encode
 
@@ -115,88 +113,3 @@ def test_full_outbox_drops_messages_for_browsers_first_and_old_ones_always():
 def test_malformed_value_is_an_error(value):
     with pytest.raises(ValueError):  # noqa: PT011
         Inbox().take_in(value)
-
-
-def sighting(**fields):
-    member = replace(Member("e", 2, "other", lease_s=3, build_grace_s=10, lease_id=7), **fields)
-    return Sighting(member, member.text, is_stock=False)
-
-
-def watched(peers, seconds, ids, *seen):
-    leases = None if ids is None else Leases("cluster", dict(zip(["other"], ids)))
-    for _ in range(seconds):
-        peers.sighted(list(seen), 1)
-        peers.judge(peers.suspects(), leases)
-
-
-def test_peer_is_silent_only_without_beats_and_without_its_lease():
-    peers = Peers()
-    for beat in range(20):
-        watched(peers, 1, set(), sighting(beat=beat))
-    watched(peers, 20, {7}, sighting())
-    watched(peers, 20, None, sighting())
-    assert not peers.is_silent(2)
-    watched(peers, 10, {8}, sighting())
-    assert peers.is_silent(2)
-    assert not peers.is_due(peers.by_id[2])
-    watched(peers, 1, {8}, sighting())
-    assert peers.is_due(peers.by_id[2])
-    # The peer may have lost the database, too.
-    peers.sighted(None, 0)
-    watched(peers, 1, {8}, sighting())
-    assert not peers.is_silent(2)
-    watched(peers, int(WITHOUT_CLUSTER_S), None, sighting())
-    assert peers.is_silent(2)
-
-
-@pytest.mark.parametrize(
-    ("lease_id", "lease_ends_s", "after_outage", "due_s"),
-    [
-        (7, 0, False, 2),
-        (7, 7, False, 10),
-        (None, 0, False, 10),
-        (7, 0, True, 20),
-        (7, 30, False, 30),
-    ],
-    ids=["dead", "frozen", "without the cluster", "outage for all", "without the database"],
-)
-def test_standby_follows_only_a_dead_master_early(lease_id, lease_ends_s, after_outage, due_s):
-    peers, web = Peers(has_standby=True), Peers()
-    last = sighting(has_standby=True, lease_s=10, lease_id=lease_id)
-    for one in (peers, web):
-        one.sighted(None if after_outage else [], 0)
-        for still_s in range(due_s + 1):
-            assert not one.is_silent(2)
-            watched(one, 1, {7} if still_s < lease_ends_s else set(), last)
-    assert peers.is_due(peers.by_id[2])
-    assert not web.is_due(web.by_id[2])
-    assert peers.has_beaten("e") == peers.has_died_beside(2) != after_outage
-
-
-@pytest.mark.parametrize(
-    ("fields", "silent_s"),
-    [
-        ({"cluster": "cluster"}, None),
-        ({"cluster": "lost"}, 10),
-        ({}, None),
-        ({"name": "dead"}, 2),
-    ],
-    ids=["same cluster", "another cluster", "row of 0.4.0", "row of 0.4.0, another holder"],
-)
-def test_lease_counts_only_in_its_own_cluster(fields, silent_s):
-    """D10: a new cluster issues the number of a dead master's lease again."""
-    peers, last = Peers(has_standby=True), sighting(has_standby=True, lease_s=10, **fields)
-    peers.sighted([], 0)
-    watched(peers, silent_s or 30, {7}, last)
-    assert not peers.is_silent(2)
-    watched(peers, 1, {7}, last)
-    assert peers.is_silent(2) == (silent_s is not None)
-
-
-def test_take_over_is_left_to_its_heir_until_that_is_silent():
-    peers, dead = Peers(), sighting(epoch=None, heir="h")
-    heir = sighting(epoch="h", masterid=3)
-    watched(peers, 20, {7}, dead, heir)
-    assert not peers.is_due(peers.by_id[2])
-    watched(peers, 1, set(), dead, heir)
-    assert peers.is_due(peers.by_id[2])
