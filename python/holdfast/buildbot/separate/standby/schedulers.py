@@ -179,10 +179,12 @@ class Schedulers:
     async def _counted(self, call: Call, /, *args: Any, **kwargs: Any) -> Any:
         self._calls += 1
         try:
-            return await call(*args, **kwargs)
+            result = await call(*args, **kwargs)
         finally:
             self._calls -= 1
-            self._changed()
+        # Not after an error: a round that cannot add a change would start the next one at once.
+        self._changed()
+        return result
 
     async def _handle(
         self, scheduler: Any, handle: Call, key: Any, msg: Any, *args: Any, **kwargs: Any

@@ -124,6 +124,7 @@ def test_inbox_waits_for_a_failing_database_but_skips_an_invalid_change(site, a,
     b.hook("invalid", unknown=1)
     a.sql("pragma query_only = on")
     b.hook("valid")
+    assert len(site.errors) < 10, "a failed attempt must not start the next one at once"
     a.sql("pragma query_only = off"), site.wait()
     assert a.changes == ["valid"]
     site.expect_errors("unexpected keyword argument 'unknown'", "readonly database")
