@@ -1,4 +1,4 @@
-"""The parts that need no master: ledgers, message batches, and detection of silent peers."""
+"""The parts that need no master: ledgers and message batches."""
 
 from __future__ import annotations
 
