@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from buildbot.locks import MasterLock
 from buildbot.process.results import CANCELLED, RETRY, SUCCESS
 from buildbot.schedulers.triggerable import Triggerable
 from buildbot.steps.master import MasterShellCommand
 from buildbot.steps.trigger import Trigger
+from buildbot.worker import Worker
+from buildbot.worker.latent import AbstractLatentWorker
 from buildbot.worker.local import LocalWorker
 from twisted.internet import defer
 
+from holdfast.buildbot.gates.latent import has_instance
 from holdfast.buildbot.separate.standby import duties
 from holdfast.buildbot.separate.standby.board import STOPPED, Board
 from holdfast.buildbot.separate.standby.interrupted import ON_MASTER
@@ -22,6 +27,7 @@ from .rig import CHECKPOINT, GRACE_S
 TWO_STEPS = {
     "builders": lambda: [builder("job", Step(name="job"), Step(name="tidy", alwaysRun=True))]
 }
+CLAIMED = "select brid from buildrequest_claims"
 REPORTING = {"services": lambda: [Reporter(name="reporter")]}
 
 
@@ -34,6 +40,16 @@ class Stubborn(Step):
         self.master.rig.steps.append("interrupt")
 
 
+class Instance(AbstractLatentWorker):
+    """Never logs in. Only the master that has started it can stop it."""
+
+    def start_instance(self, _build):
+        return defer.succeed(True)
+
+    def stop_instance(self, _fast=False):
+        return defer.succeed(None) if has_instance(self) else defer.Deferred()
+
+
 def test_step_needs_a_fenced_write_even_if_the_master_believes_in_its_claim(site):
     a, b = site.pair(**TWO_STEPS, **REPORTING)
     a.begin(), a.link.expire(), site.wait()
@@ -41,6 +57,8 @@ def test_step_needs_a_fenced_write_even_if_the_master_believes_in_its_claim(site
     a.finish("job")
     assert (a.steps, a.results, a.reports, a.role) == (["job r"], [RETRY], [], "standby")
     assert (b.steps, b.reports) == (["job r", "tidy r"], [SUCCESS])
+    _fence, writes = json.loads(site.node.values["journal"]["step"]["value"])
+    assert (writes, b.checkpoint()["numbers"]) == (len(b.steps), {})
 
 
 def test_outage_delays_the_next_step_and_the_report_and_repeats_nothing(site):
@@ -49,7 +67,12 @@ def test_outage_delays_the_next_step_and_the_report_and_repeats_nothing(site):
     assert (a.steps, a.sql("select id from steps where name = 'tidy'")) == (["job r"], [])
     a.reconnect(), a.cut(), a.finish("tidy")
     assert (a.results, a.reports) == ([SUCCESS], [])
-    a.reconnect()
+    a.hook("next")
+    assert (bool(a.master.workers.workers["w"].conn), a.sql(CLAIMED)) == (True, [1])
+    a.control("buildrequests/2", "cancel")
+    with a.delaying(CHECKPOINT):
+        a.reconnect()
+        assert a.reports == []
     assert (a.steps, a.reports) == (["job r", "tidy r"], [SUCCESS])
     assert "restored or emptied" not in site.log
 
@@ -92,7 +115,7 @@ def test_user_can_cancel_one_of_the_builds_that_wait_for_their_numbers(site):
     [request] = a.sql(
         "select r.id from buildrequests r join builders b on b.id = builderid where name = 'job'"
     )
-    assert (a.results, len(a.sql("select brid from buildrequest_claims"))) == ([], 2)
+    assert (a.results, len(a.sql(CLAIMED))) == ([], 2)
     a.control(f"buildrequests/{request}", "cancel")
     assert a.sql("select results from buildrequests where complete") == [CANCELLED]
     site.node.quota = quota
@@ -125,6 +148,23 @@ def test_replaced_master_stops_its_build_and_then_its_heir_repeats_it(site, has_
     if not has_builder:
         # Buildbot cannot free the request of a removed builder, but the heir has it.
         site.expect_errors("_resubmit_buildreqs")
+
+
+def test_replaced_master_gives_no_number_to_a_build_that_was_just_starting(site):
+    a = site.start("a")
+    with site.blocking(a.master.data.updates, "claimBuildRequests"):
+        a.hook("r"), a.cut(), site.start("b", **QUEUEING), a.reconnect()
+        assert STOPPED + "a" not in site.node.values["board"]
+    assert (a.results, STOPPED + "a" in site.node.values["board"]) == ([], True)
+
+
+def test_stop_confirms_the_end_of_latent_builds_but_not_of_their_instances(site):
+    a = site.start("a", workers=lambda: [Instance("w", "secret"), Worker("lost", "secret")])
+    a.hook("r")
+    assert a.stop() == [None]
+    notice = json.loads(site.node.values["board"][STOPPED + "a"]["value"])
+    assert notice["workers"] == [ON_MASTER, "w"]
+    assert "its old instance may still run" in a.replace().warnings
 
 
 def test_replaced_master_ends_a_trigger_whose_child_never_starts(site):

@@ -11,7 +11,7 @@ from twisted.internet import defer, task
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from holdfast.buildbot.separate.standby import intake, role
+from holdfast.buildbot.separate.standby import inbox, intake, role
 from holdfast.errors import HoldfastError
 
 from .parts import QUEUEING, Poller
@@ -118,6 +118,13 @@ def test_heir_does_not_add_a_push_again_that_was_left_in_the_inbox(site, a, b):
     assert a.changes == ["1", "2"]
     a.kill()
     assert (b.changes, site.node.values["inbox"]) == (["1", "2", "3"], {})
+
+
+def test_pieces_of_a_push_that_was_cut_off_are_removed_later(site, a, monkeypatch):
+    monkeypatch.setattr(inbox, "POST_S", 0.5)
+    pieces = site.node.values["inbox"] = {"1-0000-0002": {"value": b'""', "mod_revision": 1}}
+    for left in (1, 0):
+        assert (a.hook("r").code, len(pieces)) == (200, left)
 
 
 def test_inbox_waits_for_a_failing_database_but_skips_an_invalid_change(site, a, b):

@@ -89,6 +89,12 @@ def test_master_that_cannot_write_leaves_the_role(site):
     site.expect_errors("readonly database")
 
 
+def test_running_master_fills_an_emptied_cluster_again(site):
+    a = site.start("a", **QUEUEING)
+    a.hook("r"), a.cut(), site.node.values.clear(), a.reconnect()
+    assert (a.role, "change/1" in a.checkpoint()) == ("active", True)
+
+
 def test_stop_hands_over_a_running_build_and_a_late_hook(site):
     a, b = site.pair()
     a.begin()

@@ -84,6 +84,13 @@ def test_large_changes_pass_through_a_small_quota():
         assert list(read(stored)) == ["last"]
 
 
+def test_record_has_only_the_entries_that_have_changed(stored):
+    writer = Journal(stored)
+    for nth in range(2):
+        wait(writer.write, {"same": [], "other": nth}, None)
+    assert wait(stored.records)[-1].content()["put"] == {"other": 1}
+
+
 def test_every_write_carries_the_fence(stored, client):
     stale, writer = Fence(client.changesources.find_id("role"), 1), Journal(stored)
     for call, *arguments in ([writer.write, {"a": 1}], [writer.sweep], [writer.prove]):
