@@ -121,7 +121,8 @@ class Machine:
         self.run("systemctl --no-block poweroff")
         wait(lambda: self._container.poll() is not None, f"{self} has shut down")
         self.power_off()
-        link = ["ip", "link", "show", self.name]
+        # Closed connections can keep the old network, and so its link, for minutes.
+        link = ["ip", "link", "delete", self.name]
         wait(
             lambda: subprocess.run(link, env={"PATH": _PATH}, capture_output=True).returncode, link
         )
