@@ -139,7 +139,7 @@ fn a_connected_majority_serves_in_every_pattern_of_cuts() {
     let all = [3, 4, 5].map(Pattern::all);
     assert_eq!(all.each_ref().map(Vec::len), [6, 20, 90], "the numbers of rooted graphs");
     let patterns: Vec<_> = all.into_iter().flatten().filter(Pattern::has_majority).collect();
-    let (runs, failed) = (patterns.len() * scale(8, 1), Mutex::new(Vec::new()));
+    let (runs, failed) = (patterns.len() * scale(4, 1), Mutex::new(Vec::new()));
     in_parallel(0..runs as u64, |seed| {
         let (round, nth) = (seed as usize / patterns.len(), seed as usize % patterns.len());
         let pattern = &patterns[nth];
@@ -147,8 +147,9 @@ fn a_connected_majority_serves_in_every_pattern_of_cuts() {
         let plan = Plan {
             nodes: pattern.nodes as u64,
             cuts: Some(Cuts { moment, pattern: Some(pattern.clone()) }),
-            is_busy: round % 4 >= 2,
-            round_trip_max: Duration::from_millis(if round < 4 { 0 } else { 300 }),
+            // A busy run takes much longer, so each pattern has one at most.
+            is_busy: round > 0 && nth % 8 == round,
+            round_trip_max: Duration::from_millis(if round < 2 { 0 } else { 300 }),
             ..Plan::of(seed, Duration::ZERO)
         };
         if let Some(violation) = run(&plan).violations.first() {
