@@ -78,8 +78,12 @@ def wait_in_queue(client, lease, source):
 
 def interrupt_at_grant(lease, call, source):
     """Makes a blocking call that Ctrl-C ends when it has its result."""
+    caller, real = threading.current_thread(), Promise.result
 
-    def result(promise, _timeout=None):
+    def result(promise, *args):
+        # The client's own thread reads the result to undo the call, and gets no Ctrl-C.
+        if threading.current_thread() is not caller:
+            return real(promise, *args)
         assert promise.exception(HANG) is None
         raise KeyboardInterrupt
 
