@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Only the program releases a token that it has. A bare token stays its own until it releases that token by number.
 //! - A token is not handed out while it is being released, nor from an answer that may be older than its end.
+//! - A clean-up never overtakes a release, whose caller would otherwise be told that it had lost the claim.
 //! - Handles are lost before the release of their token is sent, and a lost handle stays lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -147,15 +148,16 @@ impl Tokens {
         self.releasing(&mut book, resource, token)
     }
 
-    /// Begins a release, unless the program has the token.
+    /// Begins a clean-up's release, unless the program has the token or is already releasing it.
     pub(crate) fn give_back(
         self: &Arc<Self>,
         resource: &Resource,
         token: u64,
     ) -> Option<Releasing> {
         let mut book = locked(&self.book);
-        let is_used = book.given.get(&token).is_some_and(|it| it.is_bare || it.handles > 0);
-        (!is_used).then(|| self.releasing(&mut book, resource, token))
+        let is_used = book.given.get(&token).is_some_and(Given::is_used);
+        let is_leftover = !is_used && !book.releasing.contains_key(&token);
+        is_leftover.then(|| self.releasing(&mut book, resource, token))
     }
 
     /// Ends a handle, and begins a release if that was the program's last use of the token.
@@ -165,9 +167,12 @@ impl Tokens {
         token: u64,
         receipt: &Receipt,
     ) -> Option<Releasing> {
+        // One lock for both steps, so that only one of several threads sees the token unused.
+        let mut book = locked(&self.book);
         // Lost handles are no longer counted.
-        locked(&self.book).given.get_mut(&token).filter(|_| !*receipt.borrow())?.handles -= 1;
-        self.give_back(resource, token)
+        let given = book.given.get_mut(&token).filter(|_| !*receipt.borrow())?;
+        given.handles -= 1;
+        (!given.is_used()).then(|| self.releasing(&mut book, resource, token))
     }
 
     fn releasing(self: &Arc<Self>, book: &mut Book, resource: &Resource, token: u64) -> Releasing {
@@ -196,6 +201,12 @@ impl Drop for Releasing {
         book.note_end(self.token);
         drop(book);
         self.tokens.released.notify_waiters();
+    }
+}
+
+impl Given {
+    fn is_used(&self) -> bool {
+        self.is_bare || self.handles > 0
     }
 }
 

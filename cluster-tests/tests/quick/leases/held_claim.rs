@@ -1,6 +1,8 @@
 //! A `HeldClaim` frees its change source, and learns when it has lost it.
 // C8 C9
 
+use std::pin::pin;
+
 use anyhow::ensure;
 use holdfast_client::{Error, Loss};
 use holdfast_cluster_tests::{Cluster, HANG, LONG_TTL, Options, holder, lasting, millis};
@@ -42,6 +44,25 @@ async fn bare_token_outlives_handles_and_its_release_ends_them() -> anyhow::Resu
     ensure!(held.fence().token > token);
     ensure!(site.client.change_sources().release(site.source, held.fence().token).await?);
     ensure!(is_stale(held.release().await));
+    site.cluster.finish().await
+}
+
+// Regression test: the clean-up freed the claim first, and the release reported it as lost.
+#[tokio::test]
+async fn slow_release_is_not_overtaken_by_a_clean_up() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let (state, held) = (site.client.state(), site.lease.hold_claim(site.source).await?);
+    let token = held.fence().token;
+    // After a cancelled call, a write is sent only when all older writes have ended.
+    let mut older = pin!(state.get_object_id("older", "Test"));
+    cancel(&mut older).await?;
+    cancel(site.lease.hold_claim(site.source)).await?;
+    let mut release = pin!(held.release());
+    cancel(&mut release).await?;
+    older.await?;
+    site.stays_held(Wanted::Source(site.source), token).await?;
+    release.await?;
+    ensure!(Wanted::Source(site.source).token(&site.direct).await?.is_none());
     site.cluster.finish().await
 }
 
