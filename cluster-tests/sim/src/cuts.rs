@@ -69,7 +69,15 @@ pub(crate) async fn keep(
     nodes.sort_by_key(|id| Some(*id) != world.leader());
     match &cuts.pattern {
         Some(pattern) => pattern.cuts().for_each(|(from, to)| world.cut(nodes[from], nodes[to])),
-        None => cut_around(&majority(nodes, &voters, random), world, random),
+        None => {
+            let majority = majority(nodes, &voters, random);
+            cut_around(&majority, world, random);
+            // A bare majority cannot write while one of its disks hangs.
+            let recovered = majority.iter().map(|id| world.disk_recovers_at(*id)).max();
+            if let Some(left) = recovered.and_then(|at| at.checked_sub(sim::now())) {
+                sim::sleep(left).await;
+            }
+        }
     }
     let (began, lasts) = (sim::now(), 2 * outage_max(plan.round_trip_max));
     shared.recorder.lock().under_cuts =

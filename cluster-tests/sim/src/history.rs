@@ -168,7 +168,7 @@ pub struct Ended {
 /// The time in which links stayed cut, while a majority was connected.
 #[derive(Clone, Debug)]
 pub struct UnderCuts {
-    /// When the links were cut.
+    /// When the links were cut, or later, when the majority's disks had recovered from their faults.
     pub began: Duration,
     /// When they were healed.
     pub ended: Duration,

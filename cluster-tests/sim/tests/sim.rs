@@ -161,6 +161,12 @@ fn a_connected_majority_serves_in_every_pattern_of_cuts() {
     report("simulation: patterns of cuts", format!("{} patterns in {runs} runs", patterns.len()));
 }
 
+// N17. With these seeds, a sync in the connected majority outlasts its disk's fault by 5 s and by 16 s.
+#[test]
+fn majority_serves_once_its_disks_have_recovered() {
+    [CUT + 347, CUT + 482].into_iter().for_each(passes);
+}
+
 // With these seeds, an older copy catches up, and only then hears from the node that remembers its loss.
 #[test]
 fn next_disk_is_lost_only_after_a_replacement() {

@@ -62,6 +62,12 @@ impl World {
         }
     }
 
+    /// When a machine's disk has completed the syncs that its faults have delayed. Healing does not shorten them.
+    #[must_use]
+    pub fn disk_recovers_at(&self, id: u64) -> Duration {
+        locked(&self.machines).get(&id).map_or(Duration::ZERO, |machine| machine.disk.recovers_at())
+    }
+
     /// Returns an error message unless a majority of the voters have the last applied entry of node `id` on disk. Skips
     /// the check while the voters change, and for entries from before a disk swap, which the new disk may lack.
     #[must_use]

@@ -78,6 +78,8 @@ struct Platter {
     slowness: u32,
     /// No sync completes before this simulation time.
     stalled_until: Duration,
+    /// When the last sync ends that began on the slow or stalled disk. It can outlast that fault by many seconds.
+    recovers_at: Duration,
     /// The disk's incarnation, chosen when the disk was created.
     incarnation: u64,
     /// Whether this disk replaced another disk, and so may lack the old disk's data.
@@ -100,6 +102,7 @@ impl DataDir {
             checkpoint: None,
             slowness: 1,
             stalled_until: Duration::ZERO,
+            recovers_at: Duration::ZERO,
             incarnation,
             may_lack: false,
             boot: BootRecord::default(),
@@ -127,6 +130,7 @@ impl DataDir {
             checkpoint: platter.checkpoint.clone(),
             slowness: 1,
             stalled_until: Duration::ZERO,
+            recovers_at: Duration::ZERO,
             incarnation: platter.incarnation,
             may_lack: true,
             boot: BootRecord { is_copy: true, ..platter.boot.clone() },
@@ -229,10 +233,16 @@ impl DataDir {
         self.lock().stalled_until = runtime::since_start() + lasts;
     }
 
+    /// The simulation time at which the syncs that an injected fault has delayed so far are complete.
+    pub(crate) fn recovers_at(&self) -> Duration {
+        self.lock().recovers_at
+    }
+
     /// Applies the effect of a crash or power cut to the unsynced writes. Call this once the process is dead.
     pub(crate) fn crash(&self) {
         let mut platter = self.lock();
         let platter = &mut *platter;
+        platter.recovers_at = Duration::ZERO;
         let unsynced = std::mem::take(&mut platter.unsynced);
         let survive = match platter.random.random_range(0..3) {
             0 => 0,
@@ -263,7 +273,11 @@ impl DataDir {
         let mut platter = self.lock();
         let range = if platter.random.random_ratio(1, STALL_ONE_IN) { STALL } else { SYNC };
         let stalled = platter.stalled_until.saturating_sub(runtime::since_start());
-        stalled + platter.random.random_range(range) * platter.slowness
+        let time = stalled + platter.random.random_range(range) * platter.slowness;
+        if !stalled.is_zero() || platter.slowness > 1 {
+            platter.recovers_at = platter.recovers_at.max(runtime::since_start() + time);
+        }
+        time
     }
 }
 
