@@ -57,13 +57,13 @@ def test_proxy_with_tls_two_masters_and_a_section_of_the_site():
     values = {"certificate": "c.pem", "web_port": 443, "masters": "ci-2 ci-3", "www": 8020}
     made = settled(render.proxy(site(**values).settings, "listen try\n"))
     assert "bind :443 ssl crt /etc/haproxy/site.pem alpn http/1.1" in made
-    assert "bind :9989 tcp-ut 5m" in made
+    assert "bind :9989 transparent tcp-ut 5m" in made
     assert set(re.findall(r"10\.0\.0\.\S+", " ".join(made))) == {
         f"10.0.0.{n}:{port}" for n in (2, 3) for port in (9990, 8020)
     }
     assert made[-1] == "listen try"
     with_tls = render.proxy(site(**values, workers_tls="yes").settings, "")
-    assert "bind :9989 ssl crt /etc/haproxy/site.pem tcp-ut 5m" in with_tls
+    assert "bind :9989 ssl crt /etc/haproxy/site.pem transparent tcp-ut 5m" in with_tls
 
 
 def test_hosts_keeps_other_lines_and_drops_an_old_address():

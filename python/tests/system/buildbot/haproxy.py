@@ -32,12 +32,12 @@ class HAProxy:
         *self.ports, self._verdict = farm.owned.enter_context(reserved([0, 1, 2]))
         self._log = farm.path / "haproxy.log"
 
-    def start(self, text=SHIPPED):
+    def start(self, text=SHIPPED, workers_at="127.0.0.1"):
         program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
         if program is None:
             pytest.skip("HAProxy is not installed; Debian has the package haproxy")
         config = self.farm.path / "haproxy.cfg"
-        config.write_text(self._localized(text))
+        config.write_text(self._localized(text, workers_at))
         with self._log.open("a") as log:
             self.spawn([program, "-db", "-f", config], stdout=log, stderr=log)
         wait_until(self._is_listening, self._log.read_text)
@@ -53,13 +53,13 @@ class HAProxy:
         said = re.findall(rf"Server {backend}/{host.name} is (UP|DOWN)", self._log.read_text())
         return said[-1:] != ["DOWN"]
 
-    def _localized(self, text):
+    def _localized(self, text, workers_at):
         """The file with other addresses, and without the system's user and log."""
         text = text.replace("9988", str(self._verdict))
         replacements = {
             "    user haproxy\n    group haproxy\n": "",
             "log /dev/log": "log stdout",
-            "bind :9989": f"bind 127.0.0.1:{self.ports[0]}",
+            "bind :9989": f"bind {workers_at}:{self.ports[0]}",
             "bind :8010": f"bind 127.0.0.1:{self.ports[1]}",
         }
         for host in self.farm.hosts[:2]:

@@ -21,6 +21,8 @@ from tests.support.scale import HANG
 from tests.system.buildbot.haproxy import SHIPPED, HAProxy, without_standby
 
 WRITES = ["POST /change_hook/github", "GET /change_hook/poller", "GET /auth/login", "POST /api/v2/"]
+MACHINES = {"master": "10.0.0.1", "worker": "10.0.0.2", "proxy": "10.0.0.10"}
+"""In a test's own network, a machine is an address on ``lo``."""
 
 
 class Greeting(socketserver.BaseRequestHandler):
@@ -125,15 +127,45 @@ def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path, text):
 @pytest.mark.parametrize("lost", ["master", "worker"])
 def test_connection_to_a_lost_machine_ends_without_any_check(tmp_path, lost):
     """D13: after a reload, the old process checks nothing."""
-    call = f"from {__name__} import lose; lose({lost!r}, {str(tmp_path)!r})"
+    in_own_network(lose, lost, str(tmp_path))
+
+
+@pytest.mark.full
+def test_answer_reaches_a_worker_after_the_address_has_left_the_proxy(tmp_path):
+    """D17: the worker's acknowledgement then gets a reset from the next owner of the address."""
+    in_own_network(answer_late, str(tmp_path))
+
+
+def in_own_network(function, *arguments):
+    call = f"from {__name__} import {function.__name__} as run; run(*{arguments!r})"
     subprocess.run(["unshare", "-rn", sys.executable, "-c", call], check=True)
 
 
 def lose(lost, path):
-    """Runs in a network namespace, with shorter times. A machine is an address on ``lo``."""
-    machines = {"master": "10.0.0.1", "worker": "10.0.0.2"}
+    with connected_worker(path) as (worker, session):
+        remove_address(lost)
+        if lost == "master":
+            worker.sendall(b"keepalive")
+        with contextlib.suppress(ConnectionResetError):
+            assert (worker if lost == "master" else session).recv(1) == b""
+
+
+def answer_late(path):
+    with connected_worker(path) as (worker, session):
+        remove_address("proxy")
+        session.sendall(b"attached")
+        assert worker.recv(99) == b"attached"
+
+
+def remove_address(machine):
+    subprocess.run(["ip", "address", "del", f"{MACHINES[machine]}/32", "dev", "lo"], check=True)
+
+
+@contextlib.contextmanager
+def connected_worker(path):
+    """Yields both ends of a worker's connection through a proxy with shorter times."""
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    for address in machines.values():
+    for address in MACHINES.values():
         subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
     text = SHIPPED.replace("    server a ", "    source 127.0.0.1\n    server a ", 1)
     text = text.replace("tcp-request content reject", "#")
@@ -141,16 +173,12 @@ def lose(lost, path):
         text = text.replace(usual, short)
     with contextlib.ExitStack() as owned:
         proxy, *_ = new_proxy(owned, Path(path))
-        master = owned.enter_context(socket.create_server((machines["master"], 9989)))
-        text = text.replace("master-a.example.org:9989", f"{machines['master']}:9989 no-check", 1)
-        proxy.start(text.replace("balance roundrobin", "balance first", 1))
-        front = ("127.0.0.1", proxy.ports[0])
-        worker = socket.create_connection(front, HANG, (machines["worker"], 0))
+        master = owned.enter_context(socket.create_server((MACHINES["master"], 9989)))
+        text = text.replace("master-a.example.org:9989", f"{MACHINES['master']}:9989 no-check", 1)
+        proxy.start(text.replace("balance roundrobin", "balance first", 1), MACHINES["proxy"])
+        front = (MACHINES["proxy"], proxy.ports[0])
+        worker = socket.create_connection(front, HANG, (MACHINES["worker"], 0))
         master.settimeout(HANG)
         session, _ = master.accept()
         session.settimeout(HANG)
-        subprocess.run(["ip", "address", "del", f"{machines[lost]}/32", "dev", "lo"], check=True)
-        if lost == "master":
-            worker.sendall(b"keepalive")
-        with contextlib.suppress(ConnectionResetError):
-            assert (worker if lost == "master" else session).recv(1) == b""
+        yield worker, session

@@ -12,7 +12,7 @@ from tests.support.scale import bound, report
 from . import page
 from .load import INTERRUPTED, Load, start_records
 from .machines import Machine, wait
-from .rig import ROLES, SUCCESS
+from .rig import ROLES, SUCCESS, WORKERS
 
 pytestmark = pytest.mark.full
 
@@ -104,6 +104,27 @@ def test_workers_of_an_old_proxy_process_leave_a_lost_machine(rig):
     load.verify()
     report("site, power cut behind an old proxy process", f"the workers return in {seconds:.0f} s")
     assert seconds < bound(100)
+
+
+def test_workers_return_if_the_address_moves_again_during_their_logins(rig):
+    """The master holds a login back for 10 s, while it pings the worker's old connection."""
+    active, log = rig.active(), "/var/lib/buildbot/master/twistd.log"
+
+    def news(text):
+        return active.read(log)[seen:].count(text)
+
+    seen, first = len(active.read(log)), rig.addressee()
+    first.run("systemctl stop keepalived")
+    wait(lambda: news("starting arbitration procedure"), "a worker logs in again")
+    second = rig.addressee()
+    second.run("systemctl stop keepalived")
+    assert not news("Got workerinfo"), "the login has ended before the second move"
+    for name in WORKERS:
+        wait(lambda name=name: news(f"Got workerinfo from '{name}'"), f"{name} has returned")
+    for machine in (first, second):
+        machine.run("systemctl start keepalived")
+    rig.wait_for_yes()
+    rig.build("moved-twice")
 
 
 def test_all_machines_lose_their_power(rig):
