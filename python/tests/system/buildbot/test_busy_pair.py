@@ -1,7 +1,8 @@
-"""What a healthy pair costs beside one stock master; see docs/reference/benchmarks.md."""
+"""A healthy pair beside one stock master and beside 0.5.0; see docs/reference/benchmarks.md."""
 
 from __future__ import annotations
 
+import contextlib
 import statistics
 import sys
 import time
@@ -16,11 +17,10 @@ from .standby.rig import Rig
 
 HOOKS, ROUNDS = 40, 3
 NAMES = ["w0", "w1", "w2", "w3"]
-SECONDS_MAX = 1.25
-PROCESSOR_MAX = 1.35
-"""Above that of the time, because the active master also runs the fence's statements."""
 STATEMENTS_MAX = 1.55
 """Stock commits after every third statement, and each commit needs one statement of the fence."""
+RELEASE, SLOWDOWN_MAX = "0.5.0", 1.15
+"""Bounds the times. Beside stock they depend on the machine: a slow one shows every statement."""
 
 METER = """
 import sqlalchemy as sa
@@ -60,26 +60,38 @@ def serve(rig, master):
 @pytest.mark.timeout(30 * HANG)
 @pytest.mark.full
 def test_pair_under_a_burst_of_short_builds(site, postgresql, cluster, tmp_path_factory):
-    def new_rig(**hosts):
-        return Rig(site, tmp_path_factory.mktemp("rig"), postgresql, cluster, **hosts)
-
     busy = {"busy": NAMES}
-    with new_rig(a={**busy, "plugin": None}) as alone, new_rig(a=busy, b=busy) as pair:
-        alone.start(alone.hosts[0])
+    with contextlib.ExitStack() as stack:
+        alone, pair, released = (
+            stack.enter_context(
+                Rig(site, tmp_path_factory.mktemp("rig"), postgresql, cluster, **hosts)
+            )
+            for hosts in ({"a": {**busy, "plugin": None}}, *[{"a": busy, "b": busy}] * 2)
+        )
+        alone.start()
         pair.start()
-        sites = [(alone, alone.hosts[0]), (pair, pair.wait(pair.active, "a master is active"))]
+        for host in released.hosts:
+            host.start_released(RELEASE)
+        sites = [(alone, alone.hosts[0])]
+        sites += [(rig, rig.wait(rig.active, "a master is active")) for rig in (pair, released)]
         for one in sites:
             serve(*one)
         rounds = [[measure(*one, nth) for one in sites] for nth in range(ROUNDS)]
-        for rig in (alone, pair):
+        for rig, _ in sites:
             assert rig.column("SELECT results FROM builds") == [SUCCESS] * HOOKS * ROUNDS
 
+    stock, ours, earlier = zip(*rounds)
+    *_, statements = compare(f"standby, {HOOKS} short builds", ours, stock)
+    seconds, processor, _ = compare(f"standby beside {RELEASE}", ours, earlier)
+    assert statements <= STATEMENTS_MAX
+    assert max(seconds, processor) <= SLOWDOWN_MAX
+
+
+def compare(name, ours, theirs):
+    """Reports and returns the median ratio of each figure of ``measure``."""
     ratios = []
     for nth, what in enumerate(("seconds", "processor seconds of the active master", "statements")):
-        stock, ours = (statistics.median(one[nth] for one in side) for side in zip(*rounds))
-        ratios.append(statistics.median(both[nth] / one[nth] for one, both in rounds))
-        figure = f"{ours:.5g} beside {stock:.5g}; ratio {ratios[-1]:.2f}"
-        report(f"standby, {HOOKS} short builds: {what}", figure)
-    assert ratios[2] <= STATEMENTS_MAX
-    assert ratios[0] <= SECONDS_MAX
-    assert ratios[1] <= PROCESSOR_MAX
+        own, other = (statistics.median(one[nth] for one in side) for side in (ours, theirs))
+        ratios.append(statistics.median(a[nth] / b[nth] for a, b in zip(ours, theirs)))
+        report(f"{name}: {what}", f"{own:.5g} beside {other:.5g}; ratio {ratios[-1]:.2f}")
+    return ratios
