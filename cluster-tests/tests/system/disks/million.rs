@@ -18,6 +18,9 @@ const CLIENTS: usize = 8;
 const WRITERS: usize = 256;
 /// Interval between the writes that measure latency. Each starts on time, even if the previous one is unanswered.
 const PROBE_EVERY: Duration = Duration::from_millis(5);
+/// Interval between two looks at a node that catches up. `Cluster::settled` makes more calls than the probe does, which
+/// can saturate two cores.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Maximum time that a write may wait while a snapshot is streamed.
 const STALL_MAX: Duration = Duration::from_millis(50);
 
@@ -90,12 +93,17 @@ async fn caught_up(
     probe: Probe,
     what: &str,
 ) -> anyhow::Result<()> {
+    let has_snapshot = async || {
+        tokio::time::sleep(LOOK_EVERY).await;
+        (cluster.status(node).await.ok()?.snapshots_installed > 0).then_some(())
+    };
+    cluster.wait("the node has installed a snapshot", has_snapshot).await?;
     cluster.settled().await?;
     let took = began.elapsed();
     let stalls = probe.stop().await?;
     report(&format!("{what}: start to applying writes"), seconds(took));
     report(&format!("{what}: writes meanwhile"), &stalls);
-    let installed = cluster.snapshots_installed(node).await?;
+    let installed = cluster.status(node).await?.snapshots_installed;
     ensure!(installed == 1, "one snapshot, and the log from there, not {installed}");
     ensure!(stalls.worst() < bound(STALL_MAX), "{what}: {stalls}");
     cluster.same_state().await
