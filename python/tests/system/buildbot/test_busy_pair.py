@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import statistics
 import sys
 import time
@@ -60,14 +59,15 @@ def serve(rig, master):
 @pytest.mark.timeout(30 * HANG)
 @pytest.mark.full
 def test_pair_under_a_burst_of_short_builds(site, postgresql, cluster, tmp_path_factory):
+    def new_rig(**hosts):
+        return Rig(site, tmp_path_factory.mktemp("rig"), postgresql, cluster, **hosts)
+
     busy = {"busy": NAMES}
-    with contextlib.ExitStack() as stack:
-        alone, pair, released = (
-            stack.enter_context(
-                Rig(site, tmp_path_factory.mktemp("rig"), postgresql, cluster, **hosts)
-            )
-            for hosts in ({"a": {**busy, "plugin": None}}, *[{"a": busy, "b": busy}] * 2)
-        )
+    with (
+        new_rig(a={**busy, "plugin": None}) as alone,
+        new_rig(a=busy, b=busy) as pair,
+        new_rig(a=busy, b=busy) as released,
+    ):
         alone.start()
         pair.start()
         for host in released.hosts:
