@@ -13,7 +13,7 @@ FILES = {
     "test_module.py": "import pytest\npytest.importorskip('absent', reason='no such module')\n",
     "test_some.py": (
         "import pytest\n"
-        "def test_passes(): pass\n"
+        "def test_passes(tmp_path): assert tmp_path.is_relative_to(tmp_path.cwd())\n"
         "def test_skips(): pytest.skip('no\\ttool')\n"
         "def test_fails(): assert 1 + 1 == 3\n"
     ),
@@ -30,7 +30,8 @@ def run(directory: Path, *options: str, **variables: str) -> tuple[str, list[str
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.outcomes", *options],
         cwd=directory,
-        env={"PYTHONPATH": str(ROOT / "python"), **lists, **variables},
+        # In the shared TMPDIR, pytest would end by deleting the files of earlier runs.
+        env={"PYTHONPATH": str(ROOT / "python"), "TMPDIR": str(directory), **lists, **variables},
         capture_output=True,
         text=True,
         timeout=HANG,

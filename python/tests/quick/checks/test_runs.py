@@ -20,7 +20,7 @@ def test_skips_are_grouped_by_cause_and_do_not_count_as_passed(checkout):
 def test_pytest_follows_the_plan_and_counts_each_test_once(checkout):
     tests = (
         "import os, pytest\n"
-        "def test_small(): pass\n"
+        "def test_small(tmp_path): assert tmp_path.is_relative_to(os.getcwd())\n"
         "def test_small_failure(): assert False\n"
         "def test_small_crash(): os._exit(1)\n"
         "def test_large(): pass\n"
@@ -31,6 +31,8 @@ def test_pytest_follows_the_plan_and_counts_each_test_once(checkout):
     checkout.write({"test_a.py": tests, "run/plan": plan})
     command = sys.executable, "-m", "pytest", "-p", "tests.support.selection", "-n", "2"
     files = {"HOLDFAST_PLAN": "run/plan", "HOLDFAST_RESULTS": "run/results"}
+    # In the shared TMPDIR, pytest would end by deleting the files of earlier runs.
+    checkout.environment["TMPDIR"] = str(checkout.root)
     checkout.run(*command, code=1, PYTHONPATH=str(ROOT / "python"), **files)
     assert checkout.checks("counts") == "1 passed, 2 failed, 0 skipped, 2 left out\n"
 
