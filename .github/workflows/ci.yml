@@ -33,5 +33,5 @@ jobs:
           persist-credentials: false
       - name: Let root use the runner's checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Lints, both tiers of tests, and the demos
+      - name: Lints, both tiers of tests, and the demo
         run: .ci/run

@@ -1,4 +1,4 @@
-"""``.ci/run`` gets the releases that it can, names the others, and ends with the demos."""
+"""``.ci/run`` gets the releases that it can, names the others, and ends with the demo."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ STAND_INS = {
         all_passed
     """,
     "target/debug/holdfast": 'echo "holdfast $1" && [[ $BROKEN != demo ]]',
-    "scripts/demo-site": 'echo "site on $HOLDFAST_BINARY" && [[ $BROKEN != site ]]',
     "bin/xz": 'cat "$3"',
     "bin/cargo": 'mkdir -p "$7/release" && printf built >"$7/release/holdfast"',
 }
@@ -83,7 +82,6 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
     assert "tests: optional=true\n" in after
 
 
-@pytest.mark.parametrize("broken", ["demo", "site"])
-def test_failed_demo_fails_the_run(source, broken):
-    said = source.run(".ci/run", code=1, CI="true", BROKEN=broken)
-    assert re.search(r"tests: .*holdfast demo.*site on .*/target/debug/holdfast", said, re.DOTALL)
+def test_failed_demo_fails_the_run(source):
+    said = source.run(".ci/run", code=1, BROKEN="demo")
+    assert re.search(r"tests: .*holdfast demo", said, re.DOTALL)
