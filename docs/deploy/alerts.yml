@@ -148,7 +148,7 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log."
           help: Check the program that reads the standard error of the node.
 
-  # ../operating/monitoring-buildbot.md says what to do. Only ready nodes count, because the others may have an old state.
+  # ../buildbot/monitoring.md says what to do. Only ready nodes count, because the others may have an old state.
   - name: holdfast-buildbot
     rules:
       - alert: HoldfastBuildbotNoMaster

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Writes stm_keys.json: test vectors of the encoding of STM keys, for every language.
 
-This is an implementation of its own, written from docs/reference/formats.md and not from the Rust code: where the
+This is an implementation of its own, written from docs/internals/formats.md and not from the Rust code: where the
 two differ, one of them is wrong. The order is worked out from the values, never from their encodings, and
 the encodings are then checked against it.
 

@@ -1,6 +1,6 @@
 //! The export format: JSON lines. The first line names the source of the rows, and the last line counts the rows.
 //!
-//! The format is in docs/reference/formats.md. Invariants:
+//! The format is in docs/internals/formats.md. Invariants:
 //! - 64-bit numbers are encoded as strings, and non-text values as base64, so that every JSON parser reads them
 //!   exactly.
 //! - The last line counts the rows and has a CRC-32 of all lines above it. The reader therefore detects a truncated or

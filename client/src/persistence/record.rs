@@ -2,7 +2,7 @@
 //!
 //! References to children precede the body, as 8 big-endian bytes each. The metadata entry `_children` holds the number
 //! of references in decimal. An object without children has no references and no such entry, so its body is stored
-//! unchanged. Clients in other languages use the same form (docs/reference/formats.md).
+//! unchanged. Clients in other languages use the same form (docs/internals/formats.md).
 
 use std::collections::BTreeMap;
 

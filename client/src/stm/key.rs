@@ -4,7 +4,7 @@
 //! equal keys have equal bytes: `1`, `1.0` and `True` are one key, while `'x'` and `b'x'` are two. The encoding also
 //! preserves order: first `None`, then numbers, strings, byte strings and tuples. Numbers sort by value, strings by
 //! code point, byte strings by byte, and tuples by element. A prefix sorts before the longer values that start with it.
-//! docs/reference/formats.md specifies the bytes, and `proto/vectors/stm_keys.json` has test vectors for every language.
+//! docs/internals/formats.md specifies the bytes, and `proto/vectors/stm_keys.json` has test vectors for every language.
 //!
 //! Each value is encoded as one byte for its type (the tag), followed by its content. Strings, byte strings and tuples
 //! end with a zero byte. Inside a string or byte string, a zero byte is written as 0x00 0xff. Because no tag is 0xff or

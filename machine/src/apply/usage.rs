@@ -142,7 +142,7 @@ enum Start {
     Lease,
 }
 
-/// The content of a row, the start of its key, and how many items the row counts as. `docs/reference/formats.md` lists
+/// The content of a row, the start of its key, and how many items the row counts as. `docs/internals/formats.md` lists
 /// the prefixes.
 fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
     Some(match *key.first()? {

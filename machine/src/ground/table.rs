@@ -12,7 +12,7 @@
 //!
 //! - If a transaction leaves a row with its original value, the row is not reported as changed.
 //! - Changes are returned in key order.
-//! - A prefix is never reused for another table. `docs/reference/formats.md` lists the prefixes.
+//! - A prefix is never reused for another table. `docs/internals/formats.md` lists the prefixes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -166,7 +166,7 @@ pub(crate) struct Table<K, V> {
 type Row<'a, K, V> = (K, Option<<V as Value>::At<'a>>);
 
 impl<K: DecodeKey, V: Value> Table<K, V> {
-    /// Declares a table. Add its prefix to the list in `docs/reference/formats.md`.
+    /// Declares a table. Add its prefix to the list in `docs/internals/formats.md`.
     pub(crate) const fn new(prefix: u8, name: &'static str) -> Self {
         Table { name, prefix, types: PhantomData }
     }

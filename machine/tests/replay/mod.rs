@@ -196,7 +196,7 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
         .filter_map(|body| body.bytes.as_ref())
         .map(|b| b.len() as u64)
         .sum::<u64>();
-    // The table prefixes of objects, object ids, values, variables and stored objects. docs/reference/formats.md lists them.
+    // The table prefixes of objects, object ids, values, variables and stored objects. docs/internals/formats.md lists them.
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;

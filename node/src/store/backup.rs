@@ -1,4 +1,4 @@
-//! The backup file: a snapshot of the state, and the bodies of its stored objects. See docs/reference/formats.md for the format.
+//! The backup file: a snapshot of the state, and the bodies of its stored objects. See docs/internals/formats.md for the format.
 //!
 //! Invariants:
 //! - Writing and checking need memory for only one record, regardless of the size of the state.

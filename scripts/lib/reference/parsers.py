@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from reference.markdown import code, escaped, link, table
 
 BUILDBOT = """\
-[Buildbot on one machine](../guides/buildbot-one-machine.md) shows how to use it.
+[Buildbot on one machine](../buildbot/one-machine.md) shows how to use it.
 The [runbook](../operating/runbook.md) explains each error code, and so does \
 `holdfast help CODE`."""
 SITE = """\
-[Buildbot on three machines](../guides/buildbot-site.md) shows how to use it.
+[Buildbot on three machines](../buildbot/three-machines.md) shows how to use it.
 Every command needs root.
 Its errors have no names; the runbook explains [its exit codes](../operating/runbook.md#runbook)."""
 

@@ -18,8 +18,9 @@ from reference.markdown import code, escaped, link, table
 INTRODUCTION = """\
 This is the API of the package `holdfast-cluster`.
 `holdfast` itself exports `Client` and the names of `holdfast.errors`.
-For examples, see the guides to [the client](../guides/python.md), [STM](../guides/stm.md), \
-[GC3Pie](../guides/gc3pie.md) and [Buildbot](../guides/buildbot.md)."""
+For examples, see the guides to [the client](../guides/python.md), \
+[STM](../guides/transactions.md), \
+[GC3Pie](../guides/stored-objects.md) and [Buildbot](../buildbot/README.md)."""
 CLIENT = (
     "Client State Locks NamedLock HeldLock LeaseHolder HeldClaim ChangeSources Masters "
     "Removal Watch Cluster"

@@ -62,7 +62,7 @@ def test_child_that_was_forked_in_the_middle_of_a_save_holds_up_nobody(directory
         os.waitpid(child, 0)
 
 
-# The format of docs/reference/formats.md, which the Rust client also reads and writes.
+# The format of docs/internals/formats.md, which the Rust client also reads and writes.
 def test_file_is_as_documented(tmp_path):
     store = FilesystemStore(tmp_path)
     child = store.save(Object("Child"))

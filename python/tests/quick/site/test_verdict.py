@@ -149,7 +149,7 @@ def test_alerts_name_only_checks_that_exist_and_the_page_lists_them():
     rules = (SHIPPED / "site/site-alerts.yml").read_text()
     named = "|".join(re.findall(r'check[=!~]+"(.*?)"', rules)).split("|")
     assert set(named) <= set(verdict.CHECKS)
-    page = (SHIPPED.parent / "operating/monitoring-buildbot.md").read_text()
+    page = (SHIPPED.parent / "buildbot/monitoring.md").read_text()
     listed = re.findall(r"(?m)^\| `([A-Z][A-Za-z]+)` \|.*\| (\d+) (m|h)\w* \|$", page)
     assert listed == re.findall(r"(?s)alert: HoldfastSite(\w+).*?for: (\d+)(\w)", rules)
 

@@ -19,7 +19,7 @@ SHIPPED = (ROOT / "docs/deploy/haproxy.cfg").read_text()
 
 def without_standby():
     """The shipped file, changed as the manual says for several active masters."""
-    page = (ROOT / "docs/guides/buildbot-several-masters.md").read_text()
+    page = (ROOT / "docs/buildbot/shared-database.md").read_text()
     workers = re.search(r"listen workers\n.*?(?=```)", page, re.DOTALL)[0]
     return re.sub(r"listen workers\n.*(?=frontend www)", workers, SHIPPED, flags=re.DOTALL)
 

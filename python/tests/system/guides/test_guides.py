@@ -7,8 +7,8 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
-HERE = ["python", "stm"]
-ELSEWHERE = ["buildbot-separate", "gc3pie", "http"]
+HERE = ["python", "transactions"]
+ELSEWHERE = ["separate-databases", "stored-objects", "http"]
 
 
 @pytest.mark.parametrize("name", HERE)
@@ -18,6 +18,6 @@ def test_all_blocks_of_the_guide_run(name: str, guide: Guide) -> None:
 
 
 def test_no_guide_that_shows_results_is_left_out() -> None:
-    pages = (ROOT / "docs/guides").glob("*.md")
+    pages = [*ROOT.glob("docs/guides/*.md"), *ROOT.glob("docs/buildbot/*.md")]
     with_results = {page.stem for page in pages if "#=>" in page.read_text()}
     assert set(HERE) <= with_results <= set(HERE + ELSEWHERE)

@@ -60,7 +60,7 @@ def test_bad_argument_is_a_configuration_error(name, count_max, told):
 
 
 def test_lines_of_the_guide_load():
-    guide = (ROOT / "docs/reference/buildbot.md").read_text()
+    guide = (ROOT / "docs/buildbot/reference.md").read_text()
     [block] = re.findall(r"```python\n([^`]*HoldfastLock[^`]*)```", guide)
     names = {"c": {"builders": []}, "util": util, "steps": steps}
     exec(block, names)

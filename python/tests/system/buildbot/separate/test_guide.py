@@ -33,7 +33,7 @@ def test_all_blocks_of_the_guide_run(installed, tmp_path):
     with planned_cluster() as cluster:
         try:
             with Guide(tmp_path, cluster.endpoints, cluster.environment, **installed) as guide:
-                for block in blocks(ROOT / "docs/guides/buildbot-separate.md"):
+                for block in blocks(ROOT / "docs/buildbot/separate-databases.md"):
                     guide.run(block)
             assert files_with_secret(tmp_path, tmp_path / "master-a/ci.credential") == []
         finally:

@@ -42,7 +42,7 @@ def test_good_settings_load_without_a_connection():
 
 
 def test_lines_of_the_guide_load():
-    page = "docs/guides/buildbot-several-masters.md"
+    page = "docs/buildbot/shared-database.md"
     c = {"db": {"db_url": "postgresql://127.0.0.1:1/none"}, "buildbotNetUsageData": None}
     names = {"c": c, "reporters": SimpleNamespace(IRC=IRC), "util": holdfast.buildbot}
     for block in re.findall(r"```\w+\n(c\[.*?)```", (ROOT / page).read_text(), re.DOTALL):

@@ -31,7 +31,7 @@ def main():
 def show(rig):
     say("Starting a stock master on SQLite.")
     rig.start_stock_master()
-    say("Moving it to the three machines, with the commands of docs/guides/buildbot-site.md.")
+    say("Moving it to the three machines, with the commands of docs/buildbot/three-machines.md.")
     rig.move_to_three_machines()
     start_records(rig)
     victim = rig.primary()

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/buildbot-site.md. The first line of each block says where it runs."""
+"""The commands of docs/buildbot/three-machines.md. A block's first line says where it runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import subprocess
 
 from tests.support.checkout import ROOT
 
-PAGE = "docs/guides/buildbot-site.md"
+PAGE = "docs/buildbot/three-machines.md"
+RELEASED_PAGE = "docs/guides/buildbot-site.md"
+"""The path of the page in releases up to 0.7.0."""
 BY_HAND = "170ce3fa"
 """The release whose page had no holdfast-site. Its commands must keep working."""
 FIRST_PROGRAM = "82599bf3"
@@ -16,7 +18,7 @@ FIRST_PROGRAM = "82599bf3"
 
 def blocks(heading, commit=None):
     """Returns the place and the commands of each block under a heading, today or in a commit."""
-    show = ["git", "-C", ROOT, "show", f"{commit}:{PAGE}"]
+    show = ["git", "-C", ROOT, "show", f"{commit}:{RELEASED_PAGE}"]
     text = subprocess.check_output(show, text=True) if commit else (ROOT / PAGE).read_text()
     sections = re.split(r"^##+ ", text, flags=re.M)
     [section] = [one for one in sections if one.startswith(f"{heading}\n")]

@@ -144,7 +144,7 @@ def test_pause_prevents_a_failover(rig):
 
 
 def test_cluster_is_restored_from_before_a_switchover(rig):
-    """The steps of docs/guides/patroni.md."""
+    """The steps of docs/buildbot/patroni.md."""
     first = rig.machines[0]
     first.run(f"{HOLDFAST} backup old.backup")
     test_switchover(rig)

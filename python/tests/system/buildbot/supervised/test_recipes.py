@@ -27,7 +27,7 @@ CONTAINER = ["unshare", "--pid", "--fork", "--mount-proc", "--uts", "--kill-chil
 
 
 def blocks(rig, heading):
-    page = (ROOT / "docs/guides/buildbot-one-machine.md").read_text()
+    page = (ROOT / "docs/buildbot/one-machine.md").read_text()
     section = page.partition(f"# {heading}\n")[2].partition("\n##")[0]
     section = section.replace("/srv", str(rig.path)).replace("/opt/buildbot", str(PROGRAMS.parent))
     return re.findall(r"```\w+\n(.*?)```", section, re.S)
