@@ -1,8 +1,8 @@
 //! The `holdfast` command.
 //!
-//! # Rooms
+//! # Layers
 //!
-//! Each room (top-level module) imports only the rooms listed below it.
+//! Each layer (top-level module) imports only the layers listed below it.
 //! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. `args`: the list of commands, parsing, help and completions

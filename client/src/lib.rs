@@ -32,21 +32,21 @@
 //! - A holder learns that its lease is lost before the cluster can give the holder's claims to another master.
 //! - A token is handed to the program or given back to the cluster, never both.
 //!
-//! # Rooms
-//! The crate is divided into layers, called rooms. Each room imports only the rooms below it in this list.
+//! # Layers
+//! The crate is divided into layers. Each layer imports only the layers below it in this list.
 //! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
 //! 2. `lease`: leases, locks and the right to create a value, kept alive in the background
 //! 3. `api`: a typed wrapper for each gRPC service, and watches
 //! 4. `engine`: [`Client`], with its calls, sessions and connections
-//! 5. `ground`: errors, settings, clocks and deadlines
+//! 5. `base`: errors, settings, clocks and deadlines
 //!
 //! The cluster stores values as plain bytes, so encoding them is up to the application.
 
 mod api;
+mod base;
 mod engine;
-mod ground;
 mod lease;
 pub mod persistence;
 pub mod stm;
@@ -64,7 +64,7 @@ pub mod namespaces {
 }
 
 pub use api::*;
+pub use base::{Applied, Attempt, BootTime, Cause, ClientConfig, Error, Header};
 pub use engine::{Client, Credential};
-pub use ground::{Applied, Attempt, BootTime, Cause, ClientConfig, Error, Header};
 pub use lease::*;
 pub use tonic::Code;

@@ -24,14 +24,14 @@
 //! - `apply` enforces the [`limits`], so all nodes must use the same limits to compute the same state. Changing a limit
 //!   therefore needs a new feature [`level`].
 //!
-//! # Rooms
+//! # Layers
 //!
-//! The crate has three layers, called rooms. Each room imports only the rooms below it, and
+//! The crate has three layers. Each layer imports only the layers below it, and
 //! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. `apply`: [`Entry`], the list of connectors, applying entries, sessions, and the leader's checks before a proposal
 //! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables
-//! 3. `ground`: typed tables over the one map, their encoding, the header, limits, refusals and faults
+//! 3. `base`: typed tables over the one map, their encoding, the header, limits, refusals and faults
 //!
 //! # What it leaves out
 //!
@@ -42,8 +42,8 @@
 #![deny(clippy::float_arithmetic, clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod apply;
+mod base;
 mod connectors;
-mod ground;
 
 pub use apply::admit::Admission;
 pub use apply::connectors::{Command, Event, Reply};
@@ -51,6 +51,17 @@ pub use apply::entry::{Entry, Origin, Request, Response};
 pub use apply::machine::{Applied, Payload};
 pub use apply::successor::Succession;
 pub use apply::{import, inspect, sessions};
+pub use base::chunks::{BodyChange, Hash};
+pub use base::encoding::CodecError;
+pub use base::fault::Fault;
+pub use base::header::{Header, LogPosition};
+#[cfg(feature = "plant")]
+pub use base::plant;
+pub use base::refusal::{Field, Reach, Refusal, RefusalKind};
+pub use base::rows::{Change, State};
+pub use base::thousands::grouped;
+pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
+pub use base::{Bytes, digest, level, limits, owners};
 pub use connectors::ownership::{changesources, locks, masters};
 /// The old name of [`values`], for programs written against commit ea948bb.
 #[doc(hidden)]
@@ -58,14 +69,3 @@ pub use connectors::values as state;
 pub use connectors::values::creators;
 pub use connectors::values::edit::Edit;
 pub use connectors::*;
-pub use ground::chunks::{BodyChange, Hash};
-pub use ground::encoding::CodecError;
-pub use ground::fault::Fault;
-pub use ground::grouped::grouped;
-pub use ground::header::{Header, LogPosition};
-#[cfg(feature = "plant")]
-pub use ground::plant;
-pub use ground::refusal::{Field, Reach, Refusal, RefusalKind};
-pub use ground::rows::{Change, State};
-pub use ground::usage::{Amount, Content, Purpose, Reserved, Usage};
-pub use ground::{Bytes, digest, level, limits, owners};

@@ -1,15 +1,15 @@
 //! One node of a Holdfast cluster.
 //!
-//! # Rooms
+//! # Layers
 //!
-//! A room is a top-level module. Each room imports only the rooms below it in this list, and
+//! A layer is a top-level module. Each layer imports only the layers below it in this list, and
 //! `cluster-tests/tests/quick/repository/imports.rs` checks that rule.
 //!
 //! 1. `recovery`, `sim`: tools for the data directory of a stopped node, and the simulation of whole clusters
 //! 2. `serve`: starting and stopping a node, and its two ports
 //! 3. `web`: the HTTP interface, the status page and the metrics
 //! 4. `grpc`: the services for clients and for other nodes, and who may call them
-//! 5. `assemble`: builds a node from the rooms below, on any runtime
+//! 5. `assemble`: builds a node from the layers below, on any runtime
 //! 6. `tasks`: background tasks, such as membership changes, disk checks and log purges
 //! 7. `request`: the path of a write, a read and a watch
 //! 8. `raft`: consensus, and the connections to other nodes
@@ -20,7 +20,7 @@
 //! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve`, `sim` and
 //! `raft::network` use tonic, and only `runtime` refers to the async runtime directly.
 //!
-//! With the cargo feature `sim`, the room `sim` replaces the runtime, the network and the disk.
+//! With the cargo feature `sim`, the layer `sim` replaces the runtime, the network and the disk.
 
 #![cfg_attr(
     feature = "sim",

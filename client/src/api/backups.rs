@@ -2,8 +2,8 @@
 
 use holdfast_proto::v1 as proto;
 
+use crate::base::Error;
 use crate::engine::{Client, Parts, numbered};
-use crate::ground::Error;
 
 /// The API for backups, which cover all namespaces of the cluster. Cloning is cheap.
 #[derive(Debug, Clone)]

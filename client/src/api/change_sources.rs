@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
+use crate::base::Error;
 use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
-use crate::ground::Error;
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
 #[derive(Debug, Clone)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
+use crate::base::{Error, Header};
 use crate::engine::{Client, numbered};
-use crate::ground::{Error, Header};
 
 /// The API for reading the cluster's status and changing its membership.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 
 use holdfast_proto::v1 as proto;
 
+use crate::base::Error;
 use crate::engine::{Client, Field as _, Numbered, Resource, Sort, Write};
-use crate::ground::Error;
 
 /// Proof of ownership of a change source, checked when a write is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use holdfast_proto::v1 as proto;
 
 use super::fence::{AnyFence, LockFence};
 use super::instance::Instance;
+use crate::base::{Error, millis};
 use crate::engine::{Client, Numbered, Sort, numbered};
-use crate::ground::{Error, millis};
 
 /// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
 #[derive(Debug, Clone)]

@@ -6,8 +6,8 @@
 use holdfast_proto::v1 as proto;
 
 use super::state::listing::Object;
+use crate::base::Error;
 use crate::engine::{Client, numbered};
-use crate::ground::Error;
 
 /// Removal in one namespace. See [`Client::removal`](crate::Client::removal).
 ///

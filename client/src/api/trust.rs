@@ -5,8 +5,8 @@ use std::time::Duration;
 use holdfast_proto::secrets::{CredentialFile, JoinLine, Token};
 use holdfast_proto::v1 as proto;
 
+use crate::base::{Error, millis};
 use crate::engine::{Client, numbered};
-use crate::ground::{Error, millis};
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///

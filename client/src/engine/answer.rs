@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
-use crate::ground::{Error, Header, is_lost_session};
+use crate::base::{Error, Header, is_lost_session};
 
 /// The `domain` of every `ErrorInfo` that a Holdfast node attaches.
 const DOMAIN: &str = "holdfast";

@@ -34,7 +34,7 @@ use super::pool::Pool;
 use super::progress::{Flight, Kind, Progress};
 use super::retry::backoff;
 use super::rpc::{self, Call};
-use crate::ground::{Deadline, Error};
+use crate::base::{Deadline, Error};
 
 /// A request above this many bytes may be slow just because of its size, so its second attempt is not sent early.
 const SMALL_BYTES_MAX: usize = 64 << 10;

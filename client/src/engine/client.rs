@@ -18,7 +18,7 @@ use super::pool::Pool;
 use super::progress::Kind;
 use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
-use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
+use crate::base::{BootTime, ClientConfig, Deadline, Error, locked};
 
 /// Maximum number of spare sessions. The client keeps the session of a closed lock lease for a new lease to reuse.
 const SPARES_MAX: usize = 16;

@@ -21,7 +21,7 @@ use super::channel::{Bearer, Channel};
 use super::cluster_id::ClusterId;
 use super::credential::Credential;
 use super::pipeline::Pipeline;
-use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig, locked};
+use crate::base::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
 /// How long an endpoint is avoided after its first failure. The time doubles with each further failure.
 const AVOID_FIRST: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::endpoint::Endpoint;
-use crate::ground::{ATTEMPT_TIMEOUT, locked};
+use crate::base::{ATTEMPT_TIMEOUT, locked};
 
 /// Maximum number of concurrent attempts of one call. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
@@ -159,7 +159,7 @@ mod tests {
     //! Tests of the hedging delays, using a manual clock.
 
     use super::*;
-    use crate::ground::ClientConfig;
+    use crate::base::ClientConfig;
 
     const fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)

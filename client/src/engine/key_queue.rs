@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use crate::ground::locked;
+use crate::base::locked;
 
 /// Maximum time to wait for locks: long enough for a few round trips of earlier transactions. Without a limit, a nested
 /// transaction would wait forever for a lock that its outer transaction holds.

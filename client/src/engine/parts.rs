@@ -10,7 +10,7 @@ use tonic::{Status, Streaming};
 use super::answer::Answer;
 use super::pool::Pool;
 use super::rpc::{Opened, Part};
-use crate::ground::{Attempt, Cause, Error, Header};
+use crate::base::{Attempt, Cause, Error, Header};
 
 /// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -17,7 +17,7 @@ use super::client::Client;
 use super::progress::Kind;
 use super::rpc::Write;
 use super::session::{Seq, Session};
-use crate::ground::{Applied, Deadline, Error};
+use crate::base::{Applied, Deadline, Error};
 
 /// A write that can be resent. See the module documentation.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 
 use super::channel::{Channel, stub};
 use super::cluster_id::{ClusterId, meant_for};
-use crate::ground::{locked, millis};
+use crate::base::{locked, millis};
 
 /// Maximum concurrent calls on one stream, matching the node's limit. Further calls become ordinary gRPC requests.
 const CALLS_MAX: usize = 256;

@@ -19,7 +19,7 @@ use super::credential::Credential;
 use super::endpoint::Endpoint;
 use super::hedge::Latencies;
 use super::retry::Attempts;
-use crate::ground::{ClientConfig, Error, Header, locked};
+use crate::base::{ClientConfig, Error, Header, locked};
 
 /// Maximum number of endpoints to remember. A client reaches this limit only after many membership changes. A new
 /// endpoint then replaces one that was learned from a node (not configured), preferably one that no longer answers.

@@ -14,7 +14,7 @@ use super::endpoint::Endpoint;
 use super::pool::Pool;
 use super::retry::Attempts;
 use super::rpc::Headed;
-use crate::ground::{Attempt, Cause, Error, Header};
+use crate::base::{Attempt, Cause, Error, Header};
 
 /// The error message for a node whose answer to a write is not final, because a resent attempt may still be in flight.
 const STRAY: &str = "answered, but another copy of the write may still be in flight";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::answer::Answer;
 use super::endpoint::Endpoint;
-use crate::ground::{Attempt, Cause, Error};
+use crate::base::{Attempt, Cause, Error};
 
 /// Pause after the first round in which every endpoint failed. The pause doubles after each further round.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);

@@ -32,7 +32,7 @@ use super::call;
 use super::cluster_id::ClusterId;
 use super::pool::Pool;
 use super::progress::Kind;
-use crate::ground::{BootTime, Cause, Deadline, Error, locked, millis};
+use crate::base::{BootTime, Cause, Deadline, Error, locked, millis};
 
 /// Maximum number of writes that may await their outcome in one session. The cluster refuses more.
 pub(crate) const UNDECIDED_MAX: u64 = 256;
@@ -363,7 +363,7 @@ mod tests {
     //! Tests of seq numbering, and of when a session is too old for a new write.
 
     use super::*;
-    use crate::ground::ClientConfig;
+    use crate::base::ClientConfig;
 
     const SECOND: Duration = Duration::from_secs(1);
 

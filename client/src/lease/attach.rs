@@ -32,8 +32,8 @@ use tonic::Streaming;
 
 use super::expiry::counted;
 use super::renewal::{Held, Span, pause};
+use crate::base::BootTime;
 use crate::engine::{Answer, Endpoint, meant_for, stub};
-use crate::ground::BootTime;
 
 /// Number of heartbeats per grace period. At this rate, answers can stall for 1.5 heartbeat intervals without making
 /// the holder switch nodes. If the holder does switch, it has more than half of the grace period left to do so.

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use super::renewal::Held;
+use crate::base::Error;
 use crate::engine::{Client, Resource};
-use crate::ground::Error;
 
 /// Runs until it is dropped.
 pub(super) async fn after_each_renewal(held: &Held) {

@@ -6,8 +6,8 @@ use holdfast_proto::v1::watch_filter::What;
 
 use super::queue::{Asked, Grantable};
 use crate::api::{Awaited, Lease};
+use crate::base::Error;
 use crate::engine::{Client, Resource};
-use crate::ground::Error;
 
 /// A change source to wait for.
 #[derive(Clone)]

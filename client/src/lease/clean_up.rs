@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::queue::Grantable;
 use super::renewal::Held;
+use crate::base::Error;
 use crate::engine::Resource;
-use crate::ground::Error;
 
 /// Starts a clean-up when it is dropped. Declare it before the request, so that the request is dropped first.
 pub(super) struct Undo<'a, T: Grantable> {

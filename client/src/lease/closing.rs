@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 use super::exit::call_at_exit;
 use super::expiry::Loss;
 use super::holder::LeaseHolder;
+use crate::base::{BootTime, Error};
 use crate::engine::Client;
-use crate::ground::{BootTime, Error};
 
 /// A lease that its holder has given up, but that the cluster has not ended yet.
 struct Closing {

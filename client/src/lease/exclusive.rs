@@ -21,8 +21,8 @@ use holdfast_proto::v1 as proto;
 use super::expiry::{Expiry, Loss, counted};
 use super::renewal::{RENEWAL_MIN, pause};
 use crate::api::{Change, Created, Event, State, Watch, WatchFilter, WatchOptions};
+use crate::base::{BootTime, Deadline, Error, millis};
 use crate::engine::Client;
-use crate::ground::{BootTime, Deadline, Error, millis};
 
 /// Shortest time for which a caller may ask to stay in the queue. The cluster refuses less.
 const WAIT_MIN: Duration = Duration::from_millis(10);

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use super::renewal::Held;
+use crate::base::{BootTime, Error};
 use crate::engine::Client;
-use crate::ground::{BootTime, Error};
 
 /// At runtime shutdown, a client spends at most this long on all its locks and claims. Long enough for an election.
 const EXIT_MAX: Duration = Duration::from_secs(2);

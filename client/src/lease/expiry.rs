@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::ground::{BootTime, locked};
+use crate::base::{BootTime, locked};
 
 /// Longest sleep between two checks of the clock.
 const TICK: Duration = Duration::from_millis(100);

@@ -8,8 +8,8 @@ use super::expiry::Loss;
 use super::release::Release;
 use super::renewal::{Held, is_passing};
 use crate::api::Fence;
+use crate::base::{Applied, Cause, Error};
 use crate::engine::{Receipt, Resource};
-use crate::ground::{Applied, Cause, Error};
 
 /// A change source that this program owns; see [`LeaseHolder::hold_claim`](crate::LeaseHolder::hold_claim).
 ///

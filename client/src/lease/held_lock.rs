@@ -5,8 +5,8 @@
 use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
+use crate::base::{Applied, Error};
 use crate::engine::{Recipient, Resource};
-use crate::ground::{Applied, Error};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///

@@ -36,8 +36,8 @@ use super::{attach, audit};
 use crate::api::{
     AnyFence, Claimed, Fence, Grant, HeldBy, Instance, Lease, OpenedLease, Slots, Written,
 };
+use crate::base::{Applied, BootTime, Deadline, Error};
 use crate::engine::{Client, Ledger, Receipt, Recipient, Resource};
-use crate::ground::{Applied, BootTime, Deadline, Error};
 
 /// Shortest TTL that the cluster grants. The client does not reject a shorter TTL itself; the cluster does.
 const TTL_MIN: Duration = Duration::from_millis(500);

@@ -11,8 +11,8 @@ use tonic::Code;
 use super::queue::{Asked, Grantable, event_of_grant};
 use super::renewal::Held;
 use crate::api::{Grant, Lease, Slots};
+use crate::base::Error;
 use crate::engine::{Client, Resource};
-use crate::ground::Error;
 
 /// The largest capacity (total weight of all holders) of a lock, and the default capacity of a shared lock.
 pub const UNLIMITED: u64 = 1 << 63;

@@ -17,8 +17,8 @@ use super::lock_request::{LockRequest, Share};
 use super::queue::Asked;
 use super::renewal::pause;
 use crate::api::{LockOptions, Locks};
+use crate::base::Error;
 use crate::engine::Client;
-use crate::ground::Error;
 
 /// A reusable handle with a lock's name and options; see [`Locks::lock`]. Several tasks may acquire the lock through
 /// one handle, and they wait for each other just as separate programs do. The lock is not reentrant.

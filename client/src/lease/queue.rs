@@ -13,8 +13,8 @@ use holdfast_proto::v1::watch_filter::What;
 
 use super::renewal::{Held, is_passing, pause};
 use crate::api::{Lease, Watch};
+use crate::base::Error;
 use crate::engine::{Client, Receipt, Recipient, Resource};
-use crate::ground::Error;
 
 /// The cluster gives a freed resource to a waiter at once. A waiter that sees it stay free for this long has lost its
 /// place, for example to an interrupted `holdfast changesource move`. Asking sooner would cost each waiter a write at

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::exit::call_at_exit;
 use super::renewal::{Held, is_passing};
+use crate::base::{BootTime, Error};
 use crate::engine::{Client, Releasing, Resource};
-use crate::ground::{BootTime, Error};
 
 /// A release that the cluster has not answered. Dropping it continues the release in the background.
 pub(super) struct Release(Option<Claim>);

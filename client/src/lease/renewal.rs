@@ -12,8 +12,8 @@ use tonic::Code;
 
 use super::expiry::{Expiry, Loss, counted};
 use crate::api::{Instance, Lease, LockFence, Renewal, WithLock};
+use crate::base::{Applied, BootTime, Error};
 use crate::engine::{Client, ClusterId, Ledger, Resource};
-use crate::ground::{Applied, BootTime, Error};
 
 /// Renewals stop this long before the lease expires, so that no renewal is sent after expiry.
 pub(super) const RENEWAL_MIN: Duration = Duration::from_millis(1);

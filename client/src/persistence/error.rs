@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::id::Id;
-use crate::ground::{Applied, grouped};
+use crate::base::{Applied, grouped};
 
 /// Why a call of a store failed.
 #[derive(Debug, thiserror::Error)]

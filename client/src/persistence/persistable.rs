@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::id::Id;
-use crate::ground::locked;
+use crate::base::locked;
 
 /// Why an object could not be encoded.
 pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;

@@ -16,8 +16,8 @@ use tonic::Code;
 use super::key::Key;
 use super::value::{Content, Variable};
 use crate::api::{AnyFence, LockFence};
+use crate::base::{Deadline, Error, grouped};
 use crate::engine::{Client, Pending, Sent};
-use crate::ground::{Deadline, Error, grouped};
 
 /// Maximum number of variables that one commit compares and writes.
 pub(super) const TRANSACTION_KEYS_MAX: usize = 4096;

@@ -19,7 +19,7 @@ use num_bigint::BigInt;
 
 use super::number;
 use super::text::Text;
-use crate::ground::grouped;
+use crate::base::grouped;
 
 /// Longest encoded key, in bytes: the cluster's limit for names.
 pub const KEY_BYTES_MAX: usize = 1024;

@@ -4,8 +4,8 @@ use holdfast_proto::v1 as proto;
 
 use super::key::Prefix;
 use super::value::Variable;
+use crate::base::{Error, Header};
 use crate::engine::{Client, Parts};
-use crate::ground::{Error, Header};
 
 /// A stream of variables in key order, all at one revision. Dropping the stream ends the listing.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use super::Store;
 use super::commit::{Commit, CommitError, Plan, Writes};
 use super::key::Key;
 use super::value::{CodecError, Content, Variable};
-use crate::ground::Deadline;
+use crate::base::Deadline;
 
 /// A local copy of a variable.
 #[derive(Debug, Clone)]

@@ -64,8 +64,8 @@ mod value;
 use std::time::Duration;
 
 use crate::api::LockFence;
+use crate::base::Error;
 use crate::engine::{Client, numbered};
-use crate::ground::Error;
 
 pub use commit::{Commit, CommitError, Conflict, Plan, Writes};
 pub use key::{KEY_BYTES_MAX, Key, KeyError, Part, Prefix};

@@ -18,8 +18,8 @@ use super::key::Key;
 use super::transaction::{Interrupt, Isolation, Run, Transaction};
 use super::value::Variable;
 use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
+use crate::base::{Cause, Deadline, Error};
 use crate::engine::{Client, Footprint, Turn};
-use crate::ground::{Cause, Deadline, Error};
 
 /// Initial backoff before a retry after a conflict. The backoff has jitter, and doubles up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);

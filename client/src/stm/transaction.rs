@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use super::commit::{self, Plan, Writes};
 use super::key::Key;
 use super::value::{CodecError, Content, Variable};
+use crate::base::{Error, locked};
 use crate::engine::{Client, Footprint, Touch, Turn};
-use crate::ground::{Error, locked};
 
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -36,11 +36,11 @@ use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
 use crate::apply::sessions;
 use crate::apply::sessions::Lookup;
+use crate::base::fault::Stop;
+use crate::base::operation::Operation as _;
+use crate::base::refusal::Refusal;
+use crate::base::rows::State;
 use crate::connectors::{fenced, keyed, trust};
-use crate::ground::fault::Stop;
-use crate::ground::operation::Operation as _;
-use crate::ground::refusal::Refusal;
-use crate::ground::rows::State;
 
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,15 +14,15 @@
 use serde::{Deserialize, Serialize};
 
 use crate::apply::{import, sessions};
+use crate::base::fault::{Fault, Stop};
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::Refusal;
+use crate::base::rows::Change;
+use crate::base::table::{Described, Txn, View};
+use crate::base::{level, removing};
 use crate::connectors::ownership::{changesources, locks, masters};
 use crate::connectors::values::{self, creators};
 use crate::connectors::{backups, fenced, keyed, objects, removal, stm, trust};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::Refusal;
-use crate::ground::rows::Change;
-use crate::ground::table::{Described, Txn, View};
-use crate::ground::{level, removing};
 
 connectors! {
     /// Sessions.

@@ -8,13 +8,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::apply::connectors::{Command, Reply};
+use crate::base::encoding::{self, CodecError};
+use crate::base::limits::{DECODE_BYTES_MAX, OUTCOME_BYTES_MAX};
+use crate::base::operation::Operation as _;
+use crate::base::refusal::Refusal;
+use crate::base::table::Value;
+use crate::base::{level, limits, removing};
 use crate::connectors::{fenced, stm, values};
-use crate::ground::encoding::{self, CodecError};
-use crate::ground::limits::{DECODE_BYTES_MAX, OUTCOME_BYTES_MAX};
-use crate::ground::operation::Operation as _;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::Value;
-use crate::ground::{level, limits, removing};
 
 const ENTRY_VERSION: u8 = 1;
 const REQUEST_VERSION: u8 = 1;

@@ -16,8 +16,8 @@
 //! - Apply never checks growth, because the quota is not part of the replicated state machine.
 
 use crate::apply::entry::Request;
-use crate::ground::operation::Operation as _;
-use crate::ground::rows::State;
+use crate::base::operation::Operation as _;
+use crate::base::rows::State;
 
 impl State {
     /// The maximum number of bytes that the request adds to the state; 0 if the request must work even when the quota
@@ -35,7 +35,7 @@ mod tests {
     use crate::apply::entry::{Entry, Origin};
     use crate::apply::machine::Payload;
     use crate::apply::sessions;
-    use crate::ground::header::LogPosition;
+    use crate::base::header::LogPosition;
     use crate::{Command, changesources, creators, import, locks, masters, objects, stm, values};
 
     const NAMESPACE: &str = "default";

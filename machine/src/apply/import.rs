@@ -19,16 +19,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::Bytes;
+use crate::base::describe::{Clash, spell_item, spell_named, spell_object, spell_source};
+use crate::base::encoding::raw;
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{IMPORT_BYTES_MAX, IMPORT_ID_MAX, IMPORT_ROWS_MAX};
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_bounds, check_id, check_name, check_value};
+use crate::base::table::{self, Txn, View};
 use crate::connectors::ownership::{changesources, masters};
 use crate::connectors::values;
-use crate::ground::Bytes;
-use crate::ground::encoding::raw;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{IMPORT_BYTES_MAX, IMPORT_ID_MAX, IMPORT_ROWS_MAX};
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name, check_value};
-use crate::ground::spell::{Clash, spell_item, spell_named, spell_object, spell_source};
-use crate::ground::table::{self, Txn, View};
 
 /// A row to import.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,11 +3,11 @@
 //! This module is for tests and offline tools. A node does not need it to apply entries.
 
 use crate::apply::connectors::ROWS;
-use crate::ground::digest::Digest;
-use crate::ground::fault::{Fault, spell_key};
-use crate::ground::header::{self, Header};
-use crate::ground::rows::State;
-use crate::ground::{chunks, level, table};
+use crate::base::digest::Digest;
+use crate::base::fault::{Fault, spell_key};
+use crate::base::header::{self, Header};
+use crate::base::rows::State;
+use crate::base::{chunks, level, table};
 
 /// Describes a row, or the row's removal if `value` is `None`. The format is not stable.
 ///

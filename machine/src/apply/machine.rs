@@ -28,24 +28,24 @@ use crate::apply::connectors::{Command, QUEUES, Reply};
 use crate::apply::entry::{Entry, Origin, Request, Response};
 use crate::apply::sessions;
 use crate::apply::sessions::Lookup;
+use crate::base::chunks::BodyChange;
+use crate::base::fault::{Fault, Stop};
+use crate::base::header::LogPosition;
+use crate::base::limits::{
+    CREATORS_EXPIRED_PER_ENTRY_MAX, GRANTS_PER_ENTRY_MAX, LEASES_ENDED_PER_ENTRY_MAX,
+    LEFT_ROWS_PER_ENTRY_MAX, REMOVED_ROWS_PER_TICK_MAX,
+};
+use crate::base::operation::{Context, Operation as _};
+#[cfg(feature = "plant")]
+use crate::base::plant;
+use crate::base::refusal::Refusal;
+use crate::base::rows::{Change, Kind, Made, State};
+use crate::base::{level, removing};
 use crate::connectors::keyed::{self, keys};
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
 use crate::connectors::values::creators;
 use crate::connectors::{removal, trust};
-use crate::ground::chunks::BodyChange;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::header::LogPosition;
-use crate::ground::limits::{
-    CREATORS_EXPIRED_PER_ENTRY_MAX, GRANTS_PER_ENTRY_MAX, LEASES_ENDED_PER_ENTRY_MAX,
-    LEFT_ROWS_PER_ENTRY_MAX, REMOVED_ROWS_PER_TICK_MAX,
-};
-use crate::ground::operation::{Context, Operation as _};
-#[cfg(feature = "plant")]
-use crate::ground::plant;
-use crate::ground::refusal::Refusal;
-use crate::ground::rows::{Change, Kind, Made, State};
-use crate::ground::{level, removing};
 
 /// What an entry carries.
 #[derive(Clone, Copy, Debug)]
@@ -311,10 +311,10 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ground::encoding::CodecError;
-    use crate::ground::header::Header;
-    use crate::ground::table::{Counter, Txn};
-    use crate::ground::{Bytes, header};
+    use crate::base::encoding::CodecError;
+    use crate::base::header::Header;
+    use crate::base::table::{Counter, Txn};
+    use crate::base::{Bytes, header};
 
     fn at(term: u64, index: u64) -> LogPosition {
         LogPosition { term, index }
@@ -354,7 +354,7 @@ mod tests {
     fn a_fault_undoes_the_whole_entry() {
         let mut state = some_state();
         // One session id is left. The second request raises the count of sessions before it meets the fault.
-        let base = crate::ground::limits::SESSION_ID_MAX - state.header.revision - 1;
+        let base = crate::base::limits::SESSION_ID_MAX - state.header.revision - 1;
         let set_base = |txn: &mut Txn<'_>| Counter::SessionsFrom.set(txn, base);
         state
             .unrefused_step(0, Kind::Bookkeeping, &mut Made::default(), set_base)

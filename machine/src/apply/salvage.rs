@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::base::chunks::Hash;
+use crate::base::fault::Fault;
+use crate::base::rows::{Kind, Made, State};
 use crate::connectors::objects::{self, Event, Found, uploads};
-use crate::ground::chunks::Hash;
-use crate::ground::fault::Fault;
-use crate::ground::rows::{Kind, Made, State};
 
 impl State {
     /// Removes the stored objects that need one of the `lost` bodies, and returns those objects with their namespaces.
@@ -45,9 +45,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::OBJECT_ID_FIRST;
+    use crate::base::operation::{Context, Operation as _};
     use crate::connectors::objects::{Body, Command, Record, Reply, Staged};
-    use crate::ground::limits::OBJECT_ID_FIRST;
-    use crate::ground::operation::{Context, Operation as _};
 
     fn run(state: &mut State, command: &Command) -> Reply {
         let made = &mut Made::default();

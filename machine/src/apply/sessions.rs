@@ -29,17 +29,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::apply::entry::{Origin, Response};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::limits::{
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::limits::{
     OUTCOMES_DROPPED_PER_ENTRY_MAX, SESSION_ID_MAX, SESSION_IDLE_MS_MAX, SESSION_IDLE_MS_MIN,
     SESSIONS_CHECKED_PER_ENTRY_MAX, SESSIONS_MAX, UNDECIDED_MAX,
 };
-use crate::ground::operation::{Context, Operation};
-use crate::ground::owners::Owned;
-use crate::ground::refusal::Refusal;
-use crate::ground::rows::State;
-use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
+use crate::base::operation::{Context, Operation};
+use crate::base::owners::Owned;
+use crate::base::refusal::Refusal;
+use crate::base::rows::State;
+use crate::base::table::{Counter, Described, Table, Txn, Value, View};
 
 /// Sessions by id.
 const SESSIONS: Table<u64, Session> = Table::new(0x10, "session");

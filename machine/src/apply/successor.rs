@@ -16,14 +16,14 @@
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Entry, Request, sessions_from};
 use crate::apply::machine::{Applied, Payload};
+use crate::base::fault::Fault;
+use crate::base::header::LogPosition;
+use crate::base::level;
+use crate::base::limits::LEASE_TTL_MS_MAX;
+use crate::base::rows::{Kind, Made, State};
+use crate::base::table::Counter;
 use crate::connectors::ownership::{leases, withheld};
 use crate::connectors::trust;
-use crate::ground::fault::Fault;
-use crate::ground::header::LogPosition;
-use crate::ground::level;
-use crate::ground::limits::LEASE_TTL_MS_MAX;
-use crate::ground::rows::{Kind, Made, State};
-use crate::ground::table::Counter;
 
 /// The counters that issue ids.
 const IDS: [Counter; 4] =

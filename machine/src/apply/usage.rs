@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 
 use crate::apply::connectors::Command;
 use crate::apply::entry::Request;
+use crate::base::Bytes;
+use crate::base::encoding::DecodeKey;
+use crate::base::fault::Fault;
+use crate::base::map::Rows;
+use crate::base::rows::{Change, Made, State};
+use crate::base::table::View;
+use crate::base::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
 use crate::connectors::objects::stored;
 use crate::connectors::ownership::leases;
 use crate::connectors::{fenced, keyed, values};
-use crate::ground::Bytes;
-use crate::ground::encoding::DecodeKey;
-use crate::ground::fault::Fault;
-use crate::ground::map::Rows;
-use crate::ground::rows::{Change, Made, State};
-use crate::ground::table::View;
-use crate::ground::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
 
 /// The prefix of the rows that give each object its class.
 const OBJECT: u8 = 0x20;
@@ -237,8 +237,8 @@ mod tests {
     use super::*;
     use crate::apply::entry::Entry;
     use crate::apply::machine::Payload;
-    use crate::ground::header::LogPosition;
-    use crate::ground::level;
+    use crate::base::header::LogPosition;
+    use crate::base::level;
     use crate::locks::{Requester, Slots, Want};
 
     struct Site(State);

@@ -4,12 +4,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::Refusal;
-use crate::ground::rows::State;
-use crate::ground::table::{Counter, Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::Refusal;
+use crate::base::rows::State;
+use crate::base::table::{Counter, Txn, View};
 
 /// The command that records a backup. It needs no session, because applying it twice is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,13 +8,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_name};
+use crate::base::table::{Txn, View};
 use crate::connectors::ownership::locks;
 use crate::connectors::{stm, values};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_name};
-use crate::ground::table::{Txn, View};
 
 /// A write that is applied only if the writer still holds `lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

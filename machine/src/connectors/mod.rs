@@ -1,4 +1,4 @@
-//! The connectors, with one module per kind of request. All connectors depend on `ground`. A connector also depends on
+//! The connectors, with one module per kind of request. All connectors depend on `base`. A connector also depends on
 //! any connector whose rows it checks.
 
 pub mod backups;

@@ -3,7 +3,7 @@
 //! # Model
 //!
 //! A change source or a master goes in one step. An object or a namespace can be of any size, so the request removes
-//! only its first rows and records the rest (`ground/removing.rs`). Ticks then continue, and the leader proposes them
+//! only its first rows and records the rest (`base/removing.rs`). Ticks then continue, and the leader proposes them
 //! until nothing is left. Entries with requests do none of this work, so it does not grow with the load.
 //!
 //! # Invariants
@@ -20,18 +20,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::limits::REMOVED_ROWS_PER_REQUEST_MAX;
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_id, check_name};
+use crate::base::removing::{self, WHOLE};
+use crate::base::rows::{Change, Made, State};
+use crate::base::table::{Counter, Described, Txn, View};
 use crate::connectors::objects::{stored, uploads};
 use crate::connectors::ownership::leases::{self, Lease};
 use crate::connectors::ownership::{changesources, claims, locks, masters};
 use crate::connectors::{stm, values};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::limits::REMOVED_ROWS_PER_REQUEST_MAX;
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_id, check_name};
-use crate::ground::removing::{self, WHOLE};
-use crate::ground::rows::{Change, Made, State};
-use crate::ground::table::{Counter, Described, Txn, View};
 
 /// A command that removes something from a namespace, or the namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -26,21 +26,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::connectors::values::Page;
-use crate::ground::encoding::{Beginning, ByteString, raw};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{
+use crate::base::describe::spell_value;
+use crate::base::encoding::{Beginning, ByteString, raw};
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{
     CONFLICTS_NAMED_MAX, PAGE_BYTES_MAX, PAGE_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX,
     VALUE_BYTES_MAX,
 };
-use crate::ground::operation::{Context, Operation};
+use crate::base::operation::{Context, Operation};
 #[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::{Field, Refusal, check_name, check_value};
-use crate::ground::rows::State;
-use crate::ground::spell::spell_value;
-use crate::ground::table::{self, Described, Table, Txn, Value, View};
-use crate::ground::{Bytes, limits};
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::{Field, Refusal, check_name, check_value};
+use crate::base::rows::State;
+use crate::base::table::{self, Described, Table, Txn, Value, View};
+use crate::base::{Bytes, limits};
+use crate::connectors::values::Page;
 
 /// Variables by namespace and key.
 const VARIABLES: Table<(String, ByteString), Variable<'static>> = Table::new(0x50, "variable");
@@ -90,10 +90,10 @@ pub struct Command {
     /// The namespace of the variables.
     pub namespace: String,
     /// The comparisons, all of which must hold. Keys must be unique.
-    #[serde(deserialize_with = "crate::ground::encoding::short_list")]
+    #[serde(deserialize_with = "crate::base::encoding::short_list")]
     pub comparisons: Vec<Comparison>,
     /// The writes. Keys must be unique.
-    #[serde(deserialize_with = "crate::ground::encoding::short_list")]
+    #[serde(deserialize_with = "crate::base::encoding::short_list")]
     pub writes: Vec<Write>,
 }
 

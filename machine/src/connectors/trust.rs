@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::limits::{
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::limits::{
     AUTHORITY_BYTES_MAX, CREDENTIAL_NAME_BYTES_MAX, CREDENTIAL_NAMESPACE_BYTES_MAX,
     CREDENTIAL_NAMESPACES_MAX, CREDENTIALS_MAX, INVITATION_TTL_MS_MAX, SEED_NAMES_MAX,
 };
-use crate::ground::operation::{Context, Operation};
-use crate::ground::owners::{self, Owned};
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
-use crate::ground::rows::State;
-use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
+use crate::base::operation::{Context, Operation};
+use crate::base::owners::{self, Owned};
+use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
+use crate::base::rows::State;
+use crate::base::table::{Counter, Described, Table, Txn, Value, View};
 
 /// The cluster's CA. The table has a single row, under the key 0.
 const AUTHORITY: Table<u8, Authority> = Table::new(0x80, "authority");
@@ -472,7 +472,7 @@ pub(crate) fn revoke(
     Ok(())
 }
 
-/// Describes a row of this file's tables, or of the tables in `ground/owners.rs`.
+/// Describes a row of this file's tables, or of the tables in `base/owners.rs`.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     AUTHORITY
         .describe(key, value)

@@ -1,6 +1,6 @@
 //! The gRPC services on the client port and the peer port, and the access control for those services.
 //!
-//! A client's call enters at `routes`, passes `screen` and `access`, and reaches its function in `services`. That
+//! A client's call enters at `routes`, passes `predecode` and `access`, and reaches its function in `services`. That
 //! function reads and writes through `call`. `status` maps failures to gRPC statuses. `peer` answers other nodes.
 //!
 //! The API and the log use separate formats. Only this module converts between them.
@@ -12,7 +12,7 @@ mod forward;
 pub(crate) mod header;
 mod lists;
 pub(crate) mod peer;
+mod predecode;
 pub(crate) mod routes;
-mod screen;
 pub(crate) mod services;
 mod status;

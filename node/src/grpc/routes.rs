@@ -12,13 +12,13 @@ use tonic::service::Routes;
 
 use super::access::own_cluster;
 use super::services::{Services, health, reflection};
-use super::{lists, screen};
+use super::{lists, predecode};
 use crate::request::budget::Budget;
 use crate::request::node::Node;
 
 /// The routes of all client services.
 pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
-    screen::prepare();
+    predecode::prepare();
     let services = || Services(Arc::clone(node));
     let stm = v1::stm_server::StmServer::new(services());
     let routes = reflection::add_to(Routes::new(health::service(node)))
@@ -29,7 +29,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::backups_server::BackupsServer::new(services()))
         .add_service(v1::cluster_server::ClusterServer::new(services()))
         .add_service(v1::objects_server::ObjectsServer::new(services()))
-        .add_service(stm.max_decoding_message_size(screen::STM_BYTES_MAX))
+        .add_service(stm.max_decoding_message_size(predecode::STM_BYTES_MAX))
         .add_service(v1::pipeline_server::PipelineServer::new(services()))
         .add_service(v1::watch_server::WatchServer::new(services()))
         .add_service(v1::removal_server::RemovalServer::new(services()))
@@ -44,7 +44,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
 async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let own = own_cluster::check(&node, request.headers());
     let budget = node.budget.clone();
-    match own.and_then(|()| screen::client_call(node, request)) {
+    match own.and_then(|()| predecode::client_call(node, request)) {
         Ok(request) => next.run(request).await.map(|body| charged(body, budget)),
         Err(status) => status.into_http(),
     }

@@ -11,7 +11,7 @@ use axum::middleware;
 use axum::routing::get;
 use tonic::service::Routes;
 
-use super::front::{self, Front};
+use super::origin_check::{self, Front};
 use crate::grpc::header::is_grpc;
 use crate::grpc::services::waiting::Waiting;
 use crate::request::node::Node;
@@ -116,7 +116,7 @@ async fn nowhere(request: Request) -> Response<Body> {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
-    front::not_found()
+    origin_check::not_found()
 }
 
 fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {

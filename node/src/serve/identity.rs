@@ -13,7 +13,7 @@ use super::error::MOUNTED;
 use super::join::{Asked, Asking, Newcomer, Ticket};
 use super::ready::Ready;
 use super::sockets::Endpoints;
-use super::{Access, Protection, ServeError, fork, others, protection, reach, seed};
+use super::{Access, Protection, ServeError, cluster_id_check, fork, protection, reach, seed};
 use crate::config::{Config, Start};
 use crate::grpc::peer::gate::{Gate, LISTEN};
 use crate::grpc::services::waiting::{Seed, Waiting};
@@ -191,13 +191,13 @@ impl Entry<'_> {
             .collect();
         // A cluster's first start writes the TRUST file. So if the file is missing, the cluster has never run.
         if self.dir.founds() && self.dir.trust()?.is_none() {
-            others::check_none(&plain, &own, &members).await
+            cluster_id_check::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
             // Skip the check in a secured cluster. Its keys already keep other clusters out, and an unauthenticated
             // answer must not stop this member from starting.
             Ok(())
         } else {
-            others::check_same(&plain, &own, &members).await
+            cluster_id_check::check_same(&plain, &own, &members).await
         }
     }
 

@@ -10,15 +10,15 @@
 mod accept;
 mod admin;
 mod announce;
+mod cluster_id_check;
 mod error;
 mod fork;
 pub(crate) mod found;
-mod front;
 mod handshake;
 mod http;
 mod identity;
 mod join;
-mod others;
+mod origin_check;
 mod protection;
 mod reach;
 mod ready;
@@ -230,7 +230,7 @@ impl Running {
             node.has_forgotten(lost);
         }
         node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
-        crate::grpc::peer::mend::start(&node);
+        crate::grpc::peer::repair::start(&node);
         Ok(Running { node, timeline })
     }
 

@@ -14,7 +14,7 @@ use tonic::transport::Server;
 use super::accept::{self, Incoming};
 use super::handshake::Handshakes;
 use super::sockets::Sockets;
-use super::{ServeError, front, http};
+use super::{ServeError, http, origin_check};
 use crate::config::Config;
 use crate::grpc;
 use crate::grpc::access::link::{CALLS_MAX, Links};
@@ -73,7 +73,7 @@ impl Servers {
         // the last reads of the node's clients wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
-            front::around_peers(guard.clone(), grpc::peer::routes::peer_routes(gate)),
+            origin_check::around_peers(guard.clone(), grpc::peer::routes::peer_routes(gate)),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));

@@ -9,8 +9,8 @@ use holdfast_proto::v1 as proto;
 
 use self::usage::LockUse;
 use super::masters::Lease;
+use crate::base::{Error, millis};
 use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
-use crate::ground::{Error, millis};
 
 /// Default time to live: how long a lock stays taken after its holder has stopped renewing its lease.
 const TTL: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use holdfast_proto::v1::watch_filter::What;
 
 use super::Locks;
 use crate::api::watch::Watch;
-use crate::ground::Error;
+use crate::base::Error;
 
 /// A stream that reports changes to locks, with the guarantees of a [`Watch`]. Dropping the stream ends the watch.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use holdfast_proto::v1::edit_state_request::Edit;
 
 use super::{State, check_size};
 use crate::api::fence::AnyFence;
-use crate::ground::Error;
+use crate::base::Error;
 
 impl State {
     /// Adds `number` to an integer that is stored as JSON, and returns the sum. A missing value counts as 0.

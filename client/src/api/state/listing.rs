@@ -3,7 +3,7 @@
 use holdfast_proto::v1 as proto;
 
 use super::{State, StateItem};
-use crate::ground::Error;
+use crate::base::Error;
 
 /// A named object, which holds key/value pairs.
 #[derive(Debug, Clone, PartialEq, Eq)]

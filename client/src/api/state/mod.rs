@@ -16,8 +16,8 @@ use holdfast_proto::v1 as proto;
 use tonic::Code;
 
 use super::fence::AnyFence;
+use crate::base::{Cause, Deadline, Error, grouped};
 use crate::engine::{Client, numbered};
-use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;

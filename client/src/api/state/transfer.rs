@@ -6,8 +6,8 @@
 use holdfast_proto::v1 as proto;
 
 use super::State;
+use crate::base::{Error, Header};
 use crate::engine::{Parts, numbered};
-use crate::ground::{Error, Header};
 
 /// A row of an export or import.
 #[derive(Debug, Clone, PartialEq, Eq)]

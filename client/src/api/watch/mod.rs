@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use self::events::{Change, WatchFilter, change, filter};
+use crate::base::{CALL_TIMEOUT_MAX, Error, Header};
 use crate::engine::{
     Answer, Attempts, Client, ClusterId, Endpoint, Pool, SILENCE, backoff, meant_for, stub,
 };
-use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
 /// While a node has no changes to report, it sends its current revision. The client requests this interval for that.
 const PROGRESS: Duration = Duration::from_secs(1);

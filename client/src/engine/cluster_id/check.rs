@@ -18,10 +18,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::base::Error;
 use crate::engine::endpoint::Endpoint;
 use crate::engine::pool::Pool;
 use crate::engine::rpc;
-use crate::ground::Error;
 
 /// Minimum time to wait for the other endpoints: enough for a busy machine to connect and answer.
 const WAIT_MIN: Duration = Duration::from_millis(250);

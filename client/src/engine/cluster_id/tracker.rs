@@ -21,8 +21,8 @@ use tonic::Code;
 
 use super::ClusterId;
 use super::numbers::{KnownNumbers, Numbered};
+use crate::base::{Error, Header};
 use crate::engine::endpoint::Endpoint;
-use crate::ground::{Error, Header};
 
 /// Maximum number of former clusters to remember. The oldest is forgotten first.
 const LEFT_MAX: usize = 64;

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use tokio::sync::watch;
 
 use super::Resource;
-use crate::ground::locked;
+use crate::base::locked;
 
 /// The locks are std locks, never held across an await or two at a time.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use self::demand::Demand;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{Receipt, Recipient, Releasing};
 use super::cluster_id::ClusterId;
-use crate::ground::{Cause, Deadline, Error, locked};
+use crate::base::{Cause, Deadline, Error, locked};
 
 /// Something that a lease can hold or wait for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, watch};
 
 use super::Resource;
-use crate::ground::locked;
+use crate::base::locked;
 
 /// How many ended tokens are remembered: four times the writes that a session has in flight. If more end during one
 /// request, the request is repeated.

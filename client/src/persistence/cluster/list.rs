@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::ClusterStore;
 use super::load::{damaged, is_worth_another};
+use crate::base::{Deadline, Error as CallError};
 use crate::engine::Parts;
-use crate::ground::{Deadline, Error as CallError};
 use crate::persistence::error::Error;
 use crate::persistence::id::Id;
 use crate::persistence::record::own_metadata;

@@ -6,8 +6,8 @@ use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 
 use super::{ClusterStore, Progress, Session};
+use crate::base::{Deadline, Error as CallError};
 use crate::engine::Parts;
-use crate::ground::{Deadline, Error as CallError};
 use crate::persistence::error::Error;
 use crate::persistence::id::Id;
 use crate::persistence::record::{BODY_BYTES_MAX, Record};

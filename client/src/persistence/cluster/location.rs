@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::WAIT;
+use crate::base::{CALL_TIMEOUT_MAX, ClientConfig};
 use crate::engine::Credential;
-use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig};
 use crate::persistence::error::Error;
 use crate::persistence::uri::Uri;
 

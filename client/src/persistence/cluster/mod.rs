@@ -34,8 +34,8 @@ use super::persistable::Persistable;
 use super::store::{Filter, Listed, Store};
 use super::tree::Tree;
 use super::uri::Uri;
+use crate::base::{ClientConfig, locked};
 use crate::engine::{Client, ClusterId, Credential, Numbered, Sort, Write, numbered};
-use crate::ground::{ClientConfig, locked};
 
 /// Default time that a store waits for its cluster. The wait outlasts an election, a restart or a short network
 /// failure, so that callers need not notice these events.

@@ -5,8 +5,8 @@ use tokio::time::Instant;
 
 use super::upload::{self, Halt};
 use super::{ClusterStore, Session};
+use crate::base::Error as CallError;
 use crate::engine::ClusterId;
-use crate::ground::Error as CallError;
 use crate::persistence::error::Error;
 use crate::persistence::family::Family;
 use crate::persistence::id::Id;

@@ -22,8 +22,8 @@ use tonic::{Status, Streaming};
 
 use super::pieces::{Piece, Queue, WINDOW_PIECES, body_bytes, plan};
 use super::{Progress, Session};
+use crate::base::{Deadline, Error, Header};
 use crate::engine::{Answer, Attempts, ClusterId, Endpoint, SILENCE, backoff, meant_for, stub};
-use crate::ground::{Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 

@@ -26,7 +26,7 @@ use super::record::{Record, own_metadata};
 use super::store::{Filter, Listed, Store};
 use super::tree::{Growing, Stored, Tree};
 use super::uri::Uri;
-use crate::ground::locked;
+use crate::base::locked;
 
 /// Number of ids that a process reserves at a time. Each reservation costs two disk syncs.
 const BLOCK: u64 = 64;

@@ -1,7 +1,7 @@
 //! Checks layering: no top-level module imports one from a higher layer, and no import cycle has more than three files.
 //!
-//! A top-level module is called a room here. The crate's root lists the rooms in a numbered list, the highest first:
-//! ``//! 2. `grpc`, `web`: what they are for``. A room may import only the rooms of later lines.
+//! A top-level module is called a layer here. The crate's root lists the layers in a numbered list, the highest first:
+//! ``//! 2. `grpc`, `web`: what they are for``. A layer may import only the layers of later lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -102,8 +102,8 @@ impl Crate {
             else {
                 continue;
             };
-            let rooms = rest.split(':').next().unwrap_or(rest).split('`').skip(1).step_by(2);
-            levels.extend(rooms.map(|room| (room.to_owned(), level)));
+            let layers = rest.split(':').next().unwrap_or(rest).split('`').skip(1).step_by(2);
+            levels.extend(layers.map(|layer| (layer.to_owned(), level)));
         }
         let mut found = Crate { levels, files: BTreeMap::new() };
         found.add(&dir, &["crate".to_owned()])?;
@@ -148,8 +148,8 @@ impl Crate {
         let of_file = |(module, source): (&Name, &Source)| {
             let resolve = |path: &Name| self.resolve(module, path);
             let exported = source.exports.iter().map(resolve);
-            let from_other_rooms = exported.filter(|target| target.get(1) != module.get(1));
-            let targets = source.paths.iter().map(resolve).chain(from_other_rooms);
+            let from_other_layers = exported.filter(|target| target.get(1) != module.get(1));
+            let targets = source.paths.iter().map(resolve).chain(from_other_layers);
             let others = targets.filter(|target| target != module).map(|target| target.join("::"));
             (module.join("::"), others.collect())
         };
@@ -158,8 +158,8 @@ impl Crate {
 
     /// Returns the layer and name of the top-level module around `module` (`None` if unlisted). The root is layer 0.
     fn level(&self, module: &str) -> Option<(usize, &str)> {
-        let Some(room) = module.split("::").nth(1) else { return Some((0, "")) };
-        self.levels.get_key_value(room).map(|(room, level)| (*level, room.as_str()))
+        let Some(layer) = module.split("::").nth(1) else { return Some((0, "")) };
+        self.levels.get_key_value(layer).map(|(layer, level)| (*level, layer.as_str()))
     }
 }
 
@@ -175,8 +175,9 @@ fn faults(name: &str, root: &str) -> std::io::Result<BTreeSet<String>> {
     }
     for (module, targets) in &imports {
         let Some(own) = found.level(module) else {
-            let room = module.split("::").nth(1).unwrap_or(module);
-            faults.insert(format!("{root} must list `{room}` before the colon of a numbered line"));
+            let layer = module.split("::").nth(1).unwrap_or(module);
+            faults
+                .insert(format!("{root} must list `{layer}` before the colon of a numbered line"));
             continue;
         };
         let is_up = |to: &&String| found.level(to).is_some_and(|to| to != own && to.0 <= own.0);

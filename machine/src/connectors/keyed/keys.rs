@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::lock::LockOutcome;
 use super::value::ValueOutcome;
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::REQUESTS_PER_ENTRY_MAX;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Described, Table, Txn, Value, View};
 use crate::connectors::trust;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::REQUESTS_PER_ENTRY_MAX;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Described, Table, Txn, Value, View};
 
 /// How long the result of a write is stored, in milliseconds (1 h). Clients stop retrying before this time is up.
 pub const KEY_KEPT_MS: u64 = 3_600_000;
@@ -207,7 +207,7 @@ pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ground::map::Rows;
+    use crate::base::map::Rows;
 
     const STORED: Stored = (1, Ok(Outcome::Value(ValueOutcome::Deleted)));
 

@@ -8,14 +8,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::fault::{Fault, Stop};
+use crate::base::operation::{Context, Operation as _};
+use crate::base::owners::Owned;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Txn, View};
 use crate::connectors::ownership::leases::{self, Instance};
 use crate::connectors::ownership::locks::{self, Requester, Want};
 use crate::connectors::ownership::masters;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::operation::{Context, Operation as _};
-use crate::ground::owners::Owned;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Txn, View};
 
 /// Maximum time that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
 /// has died could still be granted the lock. The lock would then be blocked for the waiter's whole requested ttl.

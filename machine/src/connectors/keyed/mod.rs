@@ -26,11 +26,11 @@ pub use self::keys::{KEY_KEPT_MS, KEYS_PER_CREDENTIAL_MAX, Key, Outcome};
 pub(crate) use self::keys::{audit, describe};
 pub use self::lock::{Lock, LockOutcome, LockWrite, WAITING_TTL_MS_MAX};
 pub use self::value::{Conditions, REVISIONS_MAX, Revisions, Value, ValueOutcome};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{self, Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::Refusal;
+use crate::base::table::{self, Txn, View};
 
 /// An upper bound, in bytes, on the size of any write's key, owner and numbers.
 const FIXED_BYTES: usize = 64;

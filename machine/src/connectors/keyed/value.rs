@@ -4,14 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::Bytes;
+use crate::base::encoding::raw;
+use crate::base::fault::{Fault, Stop};
+use crate::base::operation::{Context, Operation as _};
+use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
+use crate::base::table::{Txn, View};
 use crate::connectors::ownership::locks;
 use crate::connectors::values;
-use crate::ground::Bytes;
-use crate::ground::encoding::raw;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::operation::{Context, Operation as _};
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
-use crate::ground::table::{Txn, View};
 
 /// Maximum number of revisions in the conditions of one write. Clients usually give one.
 pub const REVISIONS_MAX: usize = 64;

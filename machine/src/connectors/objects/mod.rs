@@ -24,19 +24,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::Bytes;
-use crate::ground::chunks::{self, Hash};
-use crate::ground::encoding::raw;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{
+use crate::base::Bytes;
+use crate::base::chunks::{self, Hash};
+use crate::base::encoding::raw;
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{
     CHUNK_BYTES_MAX, CHUNKS_PER_OBJECT_MAX, METADATA_BYTES_MAX, METADATA_ENTRIES_MAX,
     OBJECT_ID_FIRST, OBJECT_ID_LAST, OBJECT_IDS_PER_LEASE_MAX, OBJECTS_BYTES_MAX,
     OBJECTS_PER_REQUEST_MAX, PAGE_MAX, UPLOAD_IDLE_MS_MAX, UPLOAD_IDLE_MS_MIN,
 };
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
-use crate::ground::rows::State;
-use crate::ground::table::{self, Counter, Described, Txn, View};
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
+use crate::base::rows::State;
+use crate::base::table::{self, Counter, Described, Txn, View};
 
 use stored::Object;
 

@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::connectors::objects::{Record, uploads};
-use crate::ground::chunks::{self, Hash};
-use crate::ground::fault::Fault;
+use crate::base::chunks::{self, Hash};
+use crate::base::fault::Fault;
 #[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::table::{Described, Table, Txn, Value, View};
-use crate::ground::usage::Amount;
+use crate::base::plant::{self, Plant};
+use crate::base::table::{Described, Table, Txn, Value, View};
+use crate::base::usage::Amount;
+use crate::connectors::objects::{Record, uploads};
 
 /// Objects by namespace, id and upload.
 const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored object");

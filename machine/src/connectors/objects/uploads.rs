@@ -21,15 +21,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::Bytes;
+use crate::base::chunks::{self, Hash};
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{OBJECT_BYTES_MAX, UPLOADS_MAX};
+use crate::base::owners::Owned;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Counter, Described, Table, Txn, Value, View};
 use crate::connectors::objects::stored::{self, Named, Object};
 use crate::connectors::objects::{Body, Staged};
-use crate::ground::Bytes;
-use crate::ground::chunks::{self, Hash};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{OBJECT_BYTES_MAX, UPLOADS_MAX};
-use crate::ground::owners::Owned;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
 /// Uploads by id. The id is the revision that opened the upload.
 const UPLOADS: Table<u64, Upload> = Table::new(0x61, "upload");

@@ -18,19 +18,19 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::describe::{self, Clash};
+use crate::base::fault::{Fault, Stop};
+use crate::base::operation::{Context, Operation};
+#[cfg(feature = "plant")]
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::{Field, Refusal, check_id, check_name};
+use crate::base::rows::State;
+use crate::base::table::{self, Counter, Described, Table, Txn, View};
 pub use crate::connectors::ownership::claims::Claimant;
 use crate::connectors::ownership::claims::{
     self, Claim, Record, SOURCES, claimant, free, grant, known_head, known_record,
 };
 use crate::connectors::ownership::{groups, leases, masters, queues};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::operation::{Context, Operation};
-#[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::{Field, Refusal, check_id, check_name};
-use crate::ground::rows::State;
-use crate::ground::spell::{self, Clash};
-use crate::ground::table::{self, Counter, Described, Table, Txn, View};
 
 /// Ids of change sources by namespace and name.
 pub(crate) const SOURCE_IDS: Table<(String, String), i64> = Table::new(0x41, "change source id");
@@ -323,11 +323,11 @@ pub(crate) fn import(
 ) -> Result<Result<bool, Clash>, Stop> {
     if let Some(found) = SOURCES.get(txn.view(), (namespace, id))? {
         let is_same = found.name == name && found.group.as_deref() == group;
-        let clash = || Clash(spell::spell_source(id, &found.name, found.group.as_deref()));
+        let clash = || Clash(describe::spell_source(id, &found.name, found.group.as_deref()));
         return Ok(if is_same { Ok(false) } else { Err(clash()) });
     }
     if let Some(other) = SOURCE_IDS.get(txn.view(), (namespace, name))? {
-        return Ok(Err(Clash(spell::spell_named("change source", other, name))));
+        return Ok(Err(Clash(describe::spell_named("change source", other, name))));
     }
     Counter::ChangeSources.raise(txn, id)?;
     SOURCE_IDS.put(txn, (namespace, name), &id)?;

@@ -15,13 +15,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::connectors::ownership::{groups, masters, queues};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits;
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits;
 #[cfg(feature = "plant")]
-use crate::ground::plant;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Described, Table, Txn, Value, View};
+use crate::base::plant;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Described, Table, Txn, Value, View};
+use crate::connectors::ownership::{groups, masters, queues};
 
 /// Change sources by namespace and id.
 pub(crate) const SOURCES: Table<(String, i64), Record> = Table::new(0x40, "change source");

@@ -19,11 +19,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::GROUP_MEMBERS_MAX;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Described, Table, Txn, View};
 use crate::connectors::ownership::claims;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::GROUP_MEMBERS_MAX;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Described, Table, Txn, View};
 
 /// Members by namespace, group and change source.
 const MEMBERS: Table<(String, String, i64), ()> = Table::new(0x46, "group member");

@@ -18,13 +18,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits;
-use crate::ground::owners::Owned;
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits;
+use crate::base::owners::Owned;
 #[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::{Field, Refusal};
-use crate::ground::table::{Described, Table, Txn, Value, View};
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::{Field, Refusal};
+use crate::base::table::{Described, Table, Txn, Value, View};
 
 /// Leases by id.
 const LEASES: Table<u64, Lease> = Table::new(0x32, "lease");

@@ -24,18 +24,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::describe::{self, Clash};
+use crate::base::fault::{Fault, Stop};
+#[cfg(feature = "plant")]
+use crate::base::limits;
+use crate::base::operation::{Context, Operation};
+#[cfg(feature = "plant")]
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::{Field, Refusal, check_id, check_name};
+use crate::base::rows::State;
+use crate::base::table::{self, Counter, Described, Table, Txn, Value, View};
 use crate::connectors::ownership::leases::{self, Instance, Lease};
 use crate::connectors::ownership::{claims, locks, queues};
-use crate::ground::fault::{Fault, Stop};
-#[cfg(feature = "plant")]
-use crate::ground::limits;
-use crate::ground::operation::{Context, Operation};
-#[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::{Field, Refusal, check_id, check_name};
-use crate::ground::rows::State;
-use crate::ground::spell::{self, Clash};
-use crate::ground::table::{self, Counter, Described, Table, Txn, Value, View};
 
 /// Masters by namespace and id.
 pub(crate) const MASTERS: Table<(String, i64), Record> = Table::new(0x30, "master");
@@ -312,11 +312,11 @@ pub(crate) fn import(
     last_active_ms: u64,
 ) -> Result<Result<bool, Clash>, Fault> {
     if let Some(found) = record(txn.view(), namespace, id)? {
-        let clash = || Clash(spell::spell_named("master", id, &found.name));
+        let clash = || Clash(describe::spell_named("master", id, &found.name));
         return Ok(if found.name == name { Ok(false) } else { Err(clash()) });
     }
     if let Some(other) = MASTER_IDS.get(txn.view(), (namespace, name))? {
-        return Ok(Err(Clash(spell::spell_named("master", other, name))));
+        return Ok(Err(Clash(describe::spell_named("master", other, name))));
     }
     Counter::Masters.raise(txn, id)?;
     MASTER_IDS.put(txn, (namespace, name), &id)?;

@@ -23,12 +23,12 @@ use std::fmt::Debug;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::encoding::{DecodeKey, EncodeKey};
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{PLACES_PER_LEASE_MAX, WAITERS_PER_SOURCE_MAX};
+use crate::base::refusal::Refusal;
+use crate::base::table::{Described, Table, Txn, Value, View};
 use crate::connectors::ownership::leases;
-use crate::ground::encoding::{DecodeKey, EncodeKey};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{PLACES_PER_LEASE_MAX, WAITERS_PER_SOURCE_MAX};
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Described, Table, Txn, Value, View};
 
 /// The queues for change sources. A group shares one queue, stored under its lowest change source id.
 pub(crate) const SOURCES: Queues<i64> = Queues {

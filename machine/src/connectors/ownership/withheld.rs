@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use super::{claims, groups, leases, locks, masters, queues};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::owners::Owned;
-use crate::ground::rows::{Kind, Made, State};
-use crate::ground::table::{Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::owners::Owned;
+use crate::base::rows::{Kind, Made, State};
+use crate::base::table::{Txn, View};
 
 /// Adds placeholders for the live leases of `old` to `new`, in which all leases have ended.
 pub(crate) fn withhold(old: View<'_>, new: &mut State, wall_ms: u64) -> Result<(), Fault> {

@@ -24,18 +24,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::connectors::values;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{
     CREATE_TTL_MS_MAX, CREATE_TTL_MS_MIN, CREATE_WAIT_MS_MAX, CREATE_WAIT_MS_MIN,
     CREATORS_PER_ITEM_MAX,
 };
-use crate::ground::operation::{Context, Operation};
-use crate::ground::owners::Owned;
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name};
-use crate::ground::rows::State;
-use crate::ground::table::{self, Described, Table, Txn, Value, View};
-use crate::ground::{Bytes, removing};
+use crate::base::operation::{Context, Operation};
+use crate::base::owners::Owned;
+use crate::base::refusal::{Field, Refusal, check_bounds, check_id, check_name};
+use crate::base::rows::State;
+use crate::base::table::{self, Described, Table, Txn, Value, View};
+use crate::base::{Bytes, removing};
+use crate::connectors::values;
 
 /// The callers that create or wait to create a value, keyed by namespace, object, item name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");

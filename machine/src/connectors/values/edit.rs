@@ -10,9 +10,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::Bytes;
-use crate::ground::encoding::raw;
-use crate::ground::refusal::{Refusal, check_value};
+use crate::base::Bytes;
+use crate::base::encoding::raw;
+use crate::base::refusal::{Refusal, check_value};
 
 /// Maximum length of an `i64` as decimal text, including its sign.
 const NUMBER_BYTES_MAX: usize = 20;
@@ -88,7 +88,7 @@ fn number(value: &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ground::limits;
+    use crate::base::limits;
 
     #[test]
     fn only_whole_numbers_are_added_to() {

@@ -36,16 +36,16 @@ pub(crate) use self::remove::{
     first_object, object_key, remove_name, remove_within, stored_object,
 };
 pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe};
+use crate::base::describe::{self, Clash};
+use crate::base::encoding::raw;
+use crate::base::fault::{Fault, Stop};
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_id, check_name, check_value};
+use crate::base::table::{self, Counter, Txn, View};
+use crate::base::{Bytes, level, removing};
 use crate::connectors::ownership::changesources::{self, Fence};
 use crate::connectors::values::edit::{Edit, Edited};
 use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECTS};
-use crate::ground::encoding::raw;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_id, check_name, check_value};
-use crate::ground::spell::{self, Clash};
-use crate::ground::table::{self, Counter, Txn, View};
-use crate::ground::{Bytes, level, removing};
 
 /// A command that creates an object or changes its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -336,11 +336,11 @@ pub(crate) fn import_object(
     let named = Named { name: name.to_owned(), class_name: class_name.to_owned() };
     if let Some(found) = OBJECTS.get(txn.view(), (namespace, id))? {
         let is_same = (&found.name, &found.class_name) == (&named.name, &named.class_name);
-        let clash = || Clash(spell::spell_object(id, &found.name, &found.class_name));
+        let clash = || Clash(describe::spell_object(id, &found.name, &found.class_name));
         return Ok(if is_same { Ok(false) } else { Err(clash()) });
     }
     if let Some(other) = OBJECT_IDS.get(txn.view(), (namespace, name, class_name))? {
-        return Ok(Err(Clash(spell::spell_object(other, name, class_name))));
+        return Ok(Err(Clash(describe::spell_object(other, name, class_name))));
     }
     Counter::Objects.raise(txn, id)?;
     OBJECT_IDS.put(txn, (namespace, name, class_name), &id)?;
@@ -356,7 +356,7 @@ pub(crate) fn import_item(
     value: &[u8],
 ) -> Result<Result<bool, Clash>, Stop> {
     if let Some(found) = item_to_write(txn.view(), item, None)? {
-        let clash = || Clash(spell::spell_item(item.1, item.2, found.value));
+        let clash = || Clash(describe::spell_item(item.1, item.2, found.value));
         return Ok(if found.value == value { Ok(false) } else { Err(clash()) });
     }
     let (mod_revision, writer, other_revision) = (txn.revision, session, 0);

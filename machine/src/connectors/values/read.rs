@@ -1,9 +1,9 @@
 //! Reads and listings of objects and their values.
 
+use crate::base::fault::Fault;
+use crate::base::rows::State;
+use crate::base::{limits, removing};
 use crate::connectors::values::rows::{self, ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
-use crate::ground::fault::Fault;
-use crate::ground::rows::State;
-use crate::ground::{limits, removing};
 
 /// A value as returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

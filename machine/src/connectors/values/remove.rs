@@ -3,10 +3,10 @@
 use super::creators;
 use super::read::Object;
 use super::rows::{self, ITEMS, Named, OBJECT_IDS, OBJECTS};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::refusal::Refusal;
-use crate::ground::removing;
-use crate::ground::table::{Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::refusal::Refusal;
+use crate::base::removing;
+use crate::base::table::{Txn, View};
 
 /// Frees the name of an object. Refuses if the object does not exist.
 pub(crate) fn remove_name(txn: &mut Txn<'_>, namespace: &str, id: i64) -> Result<(), Stop> {

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::encoding::raw;
-use crate::ground::fault::Fault;
-use crate::ground::spell::spell_value;
-use crate::ground::table::{Described, Table, Value, View};
-use crate::ground::{Bytes, limits, removing};
+use crate::base::describe::spell_value;
+use crate::base::encoding::raw;
+use crate::base::fault::Fault;
+use crate::base::table::{Described, Table, Value, View};
+use crate::base::{Bytes, limits, removing};
 
 /// Objects by namespace and id.
 pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");

@@ -1,8 +1,8 @@
 //! Access control for a secured cluster.
 //!
 //! A call passes three stages: `link` records the result of the TLS handshake, `caller` authenticates the caller, and
-//! `guard` checks the caller against the call's entry in `rules`. In addition, `screen` asks `guard` to check the role
-//! before the request is decoded. In an unsecured cluster, every call passes.
+//! `guard` checks the caller against the call's entry in `rules`. In addition, `predecode` asks `guard` to check
+//! the role before the request is decoded. In an unsecured cluster, every call passes.
 //!
 //! Invariants:
 //! - An RPC without an access rule does not compile. Every URL path needs a credential unless explicitly exempted.

@@ -3,7 +3,7 @@
 mod failover;
 pub(crate) mod gate;
 #[cfg(not(feature = "sim"))]
-pub(crate) mod mend;
+pub(crate) mod repair;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod routes;
 pub(crate) mod service;

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::feed::{self, Feed};
 use crate::grpc::call::{Call, Result};
-use crate::grpc::peer::mend;
+use crate::grpc::peer::repair;
 use crate::request::read::ReadFailed;
 use crate::runtime;
 use crate::store::backup::{self, Head};
@@ -67,7 +67,7 @@ async fn send(feed: &Feed<v1::TakeBackupResponse>, state: State) -> Result<()> {
     let reader = Arc::clone(node);
     let writing = runtime::blocking(move || {
         let mut emit = |data, done| written.blocking_send((data, done)).map_err(io::Error::other);
-        backup::write(&head, &state, |hash| mend::body(&reader, Hash(*hash)), &mut emit)
+        backup::write(&head, &state, |hash| repair::body(&reader, Hash(*hash)), &mut emit)
     });
     let sending = async move {
         while let Some((data, done)) = unsent.recv().await {

@@ -25,7 +25,7 @@ use tonic::{Code, Response, Status, Streaming};
 use crate::grpc::access::guard::guarded;
 use crate::grpc::access::rules::{Ruled, quoted};
 use crate::grpc::call::{Call, Result, check_piped_response};
-use crate::grpc::{lists, screen};
+use crate::grpc::{lists, predecode};
 use crate::runtime::lanes::LISTS;
 
 /// Maximum number of concurrent calls per stream. Equal to the limit per connection.
@@ -140,7 +140,7 @@ async fn carry_out(call: Call, path: &str, message: Bytes) -> Result<Vec<u8>> {
     let handler = handler(path).ok_or_else(|| {
         Status::unimplemented(format!("{} is not a unary method of this node", quoted(path)))
     })?;
-    screen::piped_call(&call, path, &message).await?;
+    predecode::piped_call(&call, path, &message).await?;
     let answer = handler(call, message);
     if lists::has(path) { LISTS.run(answer).await } else { answer.await }
 }

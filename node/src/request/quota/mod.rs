@@ -4,7 +4,7 @@
 //! with different settings still apply the same entries. The *floor* is the disk space that must stay free when the
 //! state grows. At the quota or the floor, memory and disk are not yet exhausted. So requests that do not grow the
 //! state are still accepted (see [`State::growth`](holdfast_machine::State::growth)). `reserve` rations the space below
-//! the floor. Locks and the values that coordination needs may still grow, within the limits of `rations`.
+//! the floor. Locks and the values that coordination needs may still grow, within the limits of `failover_reserve`.
 //!
 //! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. A large value gets
 //! its own file. The inode floor is the number of the smallest such files that would fill the byte floor.
@@ -14,7 +14,7 @@
 //! - Each flag, such as "disk is low", is set at one threshold and cleared at another, so that it does not flap.
 
 mod demand;
-mod rations;
+mod failover_reserve;
 mod reserve;
 
 use std::fmt;
@@ -27,7 +27,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::runtime::locked;
 use crate::store::StateStore;
 pub(crate) use demand::Demand;
-use rations::{Ration, Rations, Spent};
+use failover_reserve::{Ration, Rations, Spent};
 use reserve::Reserve;
 
 /// Disks are checked again once the admitted growth exceeds `min(free - floor, floor) / LOOK_SHARE`. The check is

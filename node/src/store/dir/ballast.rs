@@ -3,7 +3,7 @@
 //! The ballast is a directory of empty files with blocks allocated beyond their end (fallocate(2),
 //! `FALLOC_FL_KEEP_SIZE`). Creating the ballast writes no data, and a copy of the data directory omits the blocks. The
 //! ballast is large enough for two starts, because whatever filled the disk may also consume the space released for the
-//! first start. A running node borrows from it too; see `store::room`.
+//! first start. A running node borrows from it too; see `store::disk_reservations`.
 
 use std::fs::{self, File};
 use std::io;

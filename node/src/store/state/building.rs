@@ -15,7 +15,7 @@ use holdfast_machine::grouped;
 use super::bodies::{Bodies, Hash};
 use super::db::Changes;
 use super::generation::{Generation, check_row, discard};
-use crate::store::room::Reservation;
+use crate::store::disk_reservations::Reservation;
 use crate::store::{DataDir, StoreError, space};
 
 /// Number of bytes written between two syncs. A larger sync would take long and delay the log's syncs.

@@ -38,9 +38,9 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::disk_reservations::{Reservation, Room};
 use super::pins::Pins;
 use super::queue::{LOOK_EVERY, Queue, Thread, finish_all};
-use super::room::{Reservation, Room};
 use super::space::{QUEUE_BYTES_MAX, Work};
 use super::{DataDir, Done, StoreError, legacy, locked};
 use bodies::{BodyChange, Hash};

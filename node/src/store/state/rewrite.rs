@@ -22,7 +22,7 @@ use super::building::{Building, Pause, leaving};
 use super::generation::Generation;
 use super::pace::Pace;
 use super::readable::Readable;
-use crate::store::room::Reservation;
+use crate::store::disk_reservations::Reservation;
 use crate::store::{DataDir, locked};
 
 /// The longest pause that throttles the copying thread. Cancelling a rewrite may wait this long.

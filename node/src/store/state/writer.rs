@@ -24,7 +24,7 @@ use super::generation::{Generation, discard};
 use super::pending::{Body, Came, Pending};
 use super::rewrite::{Contents, Old, Rewrite, Terms};
 use super::{Job, Shared};
-use crate::store::room::Reservation;
+use crate::store::disk_reservations::Reservation;
 use crate::store::space::Work;
 use crate::store::{Done, locked};
 

@@ -9,12 +9,12 @@ use super::rows::{
     self, CAPACITIES, Capacity, GRANTS, Grant, HELD, Key, LOCKS, Lock, PARTIES, Party, QUEUES,
 };
 use super::want::{self, Want};
-use crate::connectors::ownership::leases;
-use crate::ground::fault::{Fault, Stop};
+use crate::base::fault::{Fault, Stop};
 #[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Txn, View};
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::Refusal;
+use crate::base::table::{Txn, View};
+use crate::connectors::ownership::leases;
 
 /// Maximum number of locks that one lease may hold or wait for. The number is limited because a single step releases
 /// all locks of an ending lease.

@@ -47,12 +47,12 @@ mod withheld;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::fault::{Fault, Stop};
+use crate::base::level;
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_name};
+use crate::base::table::{self, Txn, View};
 use crate::connectors::ownership::leases;
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_name};
-use crate::ground::table::{self, Txn, View};
 pub use grants::LOCKS_PER_LEASE_MAX;
 use grants::{Asked, Outcome};
 pub(crate) use grants::{check, free_all, has_freed, serve_freed};

@@ -4,8 +4,8 @@
 
 use super::rows::{CAPACITIES, Capacity, HELD, Key, PARTIES, Party, QUEUES};
 use super::want::Requester;
-use crate::ground::fault::Fault;
-use crate::ground::table::{Txn, View};
+use crate::base::fault::Fault;
+use crate::base::table::{Txn, View};
 
 /// Records a new holder or waiter, and the lock capacity that its request specifies.
 pub(super) fn enter(

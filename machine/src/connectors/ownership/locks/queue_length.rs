@@ -4,8 +4,8 @@
 //! until a lease joins through [`Command::Ask`](super::Command::Ask).
 
 use super::rows::{Key, LENGTHS, QUEUES};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::table::Txn;
+use crate::base::fault::{Fault, Stop};
+use crate::base::table::Txn;
 
 /// Maximum number of leases that are counted to find how many are ahead of a waiter. A waiter further back in the queue
 /// gets an estimate instead: the total number of other waiters.

@@ -2,11 +2,11 @@
 
 use super::rows::{CAPACITIES, GRANTS, Grant, HELD, LOCKS, Lock, PARTIES, Party, QUEUES};
 use super::want::{Requester, SLOTS_MAX, Slots};
+use crate::base::fault::Fault;
+use crate::base::limits::{PAGE_BYTES_MAX, PAGE_MAX};
+use crate::base::rows::State;
+use crate::base::table::View;
 use crate::connectors::ownership::leases;
-use crate::ground::fault::Fault;
-use crate::ground::limits::{PAGE_BYTES_MAX, PAGE_MAX};
-use crate::ground::rows::State;
-use crate::ground::table::View;
 
 /// A lock as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,13 +6,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::want::{Requester, SLOTS_MAX, Slots};
+use crate::base::fault::Fault;
+#[cfg(feature = "plant")]
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::Refusal;
+use crate::base::table::{Described, Table, Value, View};
 use crate::connectors::ownership::leases;
 use crate::connectors::ownership::queues::Queues;
-use crate::ground::fault::Fault;
-#[cfg(feature = "plant")]
-use crate::ground::plant::{self, Plant};
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Described, Table, Value, View};
 
 /// Locks by namespace and name.
 pub(super) const LOCKS: Table<(String, String), Lock> = Table::new(0x70, "lock");

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
+use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
 
 /// Maximum number of slots per lock. A lock with a capacity has the same limit on its number of holders. The limit
 /// exists because a release scans all holders.

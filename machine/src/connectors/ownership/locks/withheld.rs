@@ -14,11 +14,11 @@ use super::read::{self, Held};
 use super::rows::{GRANTS, LOCKS, Lock, PARTIES, Party};
 use super::want::{LABEL_BYTES_MAX, Requester, Slots};
 use super::{grants, parties};
+use crate::base::fault::Fault;
+use crate::base::owners::Owned;
+use crate::base::rows::State;
+use crate::base::table::{Txn, View};
 use crate::connectors::ownership::leases::{self, Instance};
-use crate::ground::fault::Fault;
-use crate::ground::owners::Owned;
-use crate::ground::rows::State;
-use crate::ground::table::{Txn, View};
 
 /// The start of a placeholder's label. Commands recognise placeholders by this text, so it must never change.
 pub const WITHHELD: &str = "withheld for the previous cluster";

@@ -3,9 +3,9 @@
 //! The interface defines how a connector's commands are validated, how much they add to the state, what they rely on,
 //! and what they do. The state machine treats all commands alike (`apply/connectors.rs` has the list).
 
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::refusal::Refusal;
+use crate::base::table::{Txn, View};
 
 /// The session of a command, and facts about the state that the command is applied to.
 #[derive(Clone, Copy, Debug)]

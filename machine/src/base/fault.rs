@@ -3,9 +3,9 @@
 //! A fault may occur on one node only, for example if its disk is corrupt or it runs an older build. Continuing would
 //! let the nodes diverge, so the node reports the fault once and stops. After a fault the state must not be used.
 
-use crate::ground::digest::Digest;
-use crate::ground::encoding::CodecError;
-use crate::ground::refusal::Refusal;
+use crate::base::digest::Digest;
+use crate::base::encoding::CodecError;
+use crate::base::refusal::Refusal;
 
 /// Why a state can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

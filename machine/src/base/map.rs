@@ -6,7 +6,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::ground::Bytes;
+use crate::base::Bytes;
 
 type Tree = imbl::OrdMap<Bytes, Bytes>;
 

@@ -22,12 +22,12 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::Bytes;
-use crate::ground::chunks::Hash;
-use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
-use crate::ground::fault::{Fault, spell_key};
-use crate::ground::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
-use crate::ground::map::Rows;
+use crate::base::Bytes;
+use crate::base::chunks::Hash;
+use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
+use crate::base::fault::{Fault, spell_key};
+use crate::base::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
+use crate::base::map::Rows;
 
 /// A human-readable description of a row; `None` if the row belongs to another table.
 pub(crate) type Described = Option<Result<String, Fault>>;

@@ -8,17 +8,17 @@
 //! - The header row is not listed among the changes. A caller that stores the changes must also store
 //!   [`State::header_row`].
 
-use crate::ground::Bytes;
-use crate::ground::chunks::{self, BodyChange};
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::header::{self, Header};
-use crate::ground::limits::SMALL_CHUNK_BYTES_MAX;
-use crate::ground::map::Rows;
+use crate::base::Bytes;
+use crate::base::chunks::{self, BodyChange};
+use crate::base::fault::{Fault, Stop};
+use crate::base::header::{self, Header};
+use crate::base::limits::SMALL_CHUNK_BYTES_MAX;
+use crate::base::map::Rows;
 #[cfg(feature = "plant")]
-use crate::ground::plant;
-use crate::ground::refusal::Refusal;
-use crate::ground::table::{Touched, Txn, View};
-use crate::ground::usage::Usages;
+use crate::base::plant;
+use crate::base::refusal::Refusal;
+use crate::base::table::{Touched, Txn, View};
+use crate::base::usage::Usages;
 
 /// The replicated state. A clone is a cheap snapshot that shares all rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

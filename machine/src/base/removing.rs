@@ -2,8 +2,8 @@
 //!
 //! Invariant: while nothing is being removed, asking costs no lookup by key.
 
-use crate::ground::fault::Fault;
-use crate::ground::table::{Described, Table, Txn, View};
+use crate::base::fault::Fault;
+use crate::base::table::{Described, Table, Txn, View};
 
 /// Unfinished removals, by namespace and object id.
 const REMOVING: Table<(String, i64), ()> = Table::new(0x90, "removing");

@@ -1,10 +1,10 @@
 //! The base layer: rows and tables, limits, refusals and faults. Nothing here depends on a connector.
 
 pub(crate) mod chunks;
+pub(crate) mod describe;
 pub mod digest;
 pub(crate) mod encoding;
 pub(crate) mod fault;
-pub(crate) mod grouped;
 pub(crate) mod header;
 pub mod level;
 pub mod limits;
@@ -16,8 +16,8 @@ pub mod plant;
 pub(crate) mod refusal;
 pub(crate) mod removing;
 pub(crate) mod rows;
-pub(crate) mod spell;
 pub(crate) mod table;
+pub(crate) mod thousands;
 pub(crate) mod usage;
 
 /// Shared bytes: a row's key or value, or a value that is about to be stored.

@@ -10,8 +10,8 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::grouped::grouped;
-use crate::ground::limits;
+use crate::base::limits;
+use crate::base::thousands::grouped;
 
 /// Declares the refusals, each as `Name { field: Type as name_in_the_api } => REASON, kind, reach`. If a refusal always
 /// concerns the same part of the request, `of "value"` names that part.

@@ -20,8 +20,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::grouped::grouped;
-use crate::ground::limits;
+use crate::base::limits;
+use crate::base::thousands::grouped;
 
 /// Why bytes cannot be decoded, or a value cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -136,7 +136,7 @@ pub(crate) mod raw {
     use serde::de::{Error, Visitor};
     use serde::{Deserializer, Serializer};
 
-    use crate::ground::Bytes;
+    use crate::base::Bytes;
 
     pub(crate) fn serialize<S: Serializer>(
         bytes: &impl AsRef<[u8]>,

@@ -4,9 +4,9 @@ mod boottime;
 mod config;
 mod deadline;
 mod error;
-mod grouped;
 mod locked;
 mod millis;
+mod thousands;
 
 pub use boottime::BootTime;
 pub use config::ClientConfig;
@@ -14,6 +14,6 @@ pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX};
 pub(crate) use deadline::Deadline;
 pub(crate) use error::is_lost_session;
 pub use error::{Applied, Attempt, Cause, Error, Header};
-pub(crate) use grouped::grouped;
 pub(crate) use locked::locked;
 pub(crate) use millis::millis;
+pub(crate) use thousands::grouped;

@@ -19,10 +19,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::Bytes;
-use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
-use crate::ground::fault::Fault;
-use crate::ground::table::{Described, Table, Touched, Txn, Value, View};
+use crate::base::Bytes;
+use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
+use crate::base::fault::Fault;
+use crate::base::table::{Described, Table, Touched, Txn, Value, View};
 
 /// Chunks by hash.
 const CHUNKS: Table<Hash, Chunk> = Table::new(0x64, "chunk");

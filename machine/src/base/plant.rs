@@ -4,8 +4,8 @@
 
 use std::cell::Cell;
 
-use crate::ground::digest::Digest;
-use crate::ground::header::Header;
+use crate::base::digest::Digest;
+use crate::base::header::Header;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

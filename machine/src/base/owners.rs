@@ -6,9 +6,9 @@
 //! Invariant: an owner row is added and removed together with its resource, and never changes. So a node that has the
 //! row can check whether a caller is the owner without asking the leader.
 
-use crate::ground::fault::Fault;
-use crate::ground::rows::State;
-use crate::ground::table::{Described, Table, Txn, View};
+use crate::base::fault::Fault;
+use crate::base::rows::State;
+use crate::base::table::{Described, Table, Txn, View};
 
 /// The id of the owning credential, keyed by the resource's kind and number.
 const OWNERS: Table<(u8, u64), u64> = Table::new(0x13, "owner");

@@ -9,10 +9,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::digest::Digest;
-use crate::ground::encoding::{self, CodecError};
-use crate::ground::fault::{Fault, spell_key};
-use crate::ground::{Bytes, level};
+use crate::base::digest::Digest;
+use crate::base::encoding::{self, CodecError};
+use crate::base::fault::{Fault, spell_key};
+use crate::base::{Bytes, level};
 
 /// The key of the header row. No table has this prefix.
 pub(crate) const KEY: [u8; 1] = [0x00];

@@ -26,11 +26,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ground::fault::{Fault, Stop};
-use crate::ground::limits::{SESSIONS_FROM_MAX, SESSIONS_FROM_MIN};
-use crate::ground::operation::{Context, Operation};
-use crate::ground::refusal::{Field, Refusal, check_bounds};
-use crate::ground::table::{Counter, Txn, View};
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{SESSIONS_FROM_MAX, SESSIONS_FROM_MIN};
+use crate::base::operation::{Context, Operation};
+use crate::base::refusal::{Field, Refusal, check_bounds};
+use crate::base::table::{Counter, Txn, View};
 
 /// The level of a new state.
 pub const FIRST: u32 = 1;
