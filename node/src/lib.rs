@@ -18,7 +18,8 @@
 //! 11. `runtime`, `config`: tasks, timers and clocks; the settings of a node
 //!
 //! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve`, `sim` and
-//! `raft::network` use tonic, and only `runtime` refers to the async runtime directly.
+//! `raft::network` use tonic. Other layers use tokio's channels and sockets, but only `runtime` uses `tokio::spawn`
+//! and `tokio::time`.
 //!
 //! With the cargo feature `sim`, the layer `sim` replaces the runtime, the network and the disk.
 
