@@ -36,7 +36,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.shared import settings
-from holdfast.buildbot.shared.database.arrival import wait_for_database
+from holdfast.buildbot.shared.database.wait_for_database import wait_for_database
 
 if TYPE_CHECKING:
     from buildbot.util.service import BuildbotService

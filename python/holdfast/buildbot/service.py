@@ -26,8 +26,8 @@ from holdfast.buildbot.core import versions
 from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.core.stopping import keep_states_in_order
+from holdfast.buildbot.separate.checkpoints.settings import check_change, choose, conflicts
 from holdfast.buildbot.separate.layout import Separate
-from holdfast.buildbot.separate.standby.settings import check_change, choose, conflicts
 from holdfast.buildbot.shared import pitfalls
 
 if TYPE_CHECKING:

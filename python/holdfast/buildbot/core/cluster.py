@@ -19,7 +19,7 @@ from holdfast._engine import task
 from holdfast._engine.credential import namespace_of, path_of
 from holdfast._wire import calls, changesources_pb2
 from holdfast.buildbot import adapter
-from holdfast.buildbot.core import tether
+from holdfast.buildbot.core import connection_lease
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.timers import steady
 from holdfast.changesources import ChangeSources, Fence
@@ -156,8 +156,8 @@ class Cluster:
         asked = (self._context, self.master_name, self._instance, self._settings.lease)
         # Only twins use the embedded node, and their supervisor tells them of each death.
         is_watched = self._settings.standby and not self._settings.is_embedded
-        if is_watched and self._settings.lease > tether.GRACE_S:
-            return self._deferred(tether.open_lease(*asked), LeaseHolder.give_up)
+        if is_watched and self._settings.lease > connection_lease.GRACE_S:
+            return self._deferred(connection_lease.open_lease(*asked), LeaseHolder.give_up)
         return self._deferred(LeaseHolder.open(*asked, 0.0), LeaseHolder.give_up)
 
     def lost(self, held: LeaseHolder | HeldClaim) -> Deferred[Loss | None]:

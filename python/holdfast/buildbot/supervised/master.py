@@ -29,7 +29,7 @@ from holdfast.buildbot.gates import web
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.locks.service import LockService
 from holdfast.buildbot.shared.database import dialects
-from holdfast.buildbot.supervised import configuration, files, logs, namesakes, turns
+from holdfast.buildbot.supervised import configuration, duplicate_masters, files, logs, turns
 from holdfast.buildbot.supervised.connection import ERRORS_MAX
 from holdfast.buildbot.supervised.ports import Ports
 from holdfast.buildbot.supervisor import directory, wire
@@ -312,7 +312,7 @@ class Supervised:
         place = f"{url.get_backend_name()}://{url.host or ''}:{url.port or ''}/{url.database}"
         if connection.orders.database not in ("", place):
             raise ConfigErrors([_OTHER_DATABASE])
-        if connection.orders.is_first and await namesakes.are_alive(self._master, self):
+        if connection.orders.is_first and await duplicate_masters.are_alive(self._master, self):
             connection.tell(error_code="already-running")
             raise ConfigErrors([f"another site runs on this database as {self.home}"])
         connection.tell(database=place)

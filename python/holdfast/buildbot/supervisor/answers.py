@@ -136,15 +136,15 @@ def _accepted(site: Site, generation: int, patience_s: float) -> Waiting:
 def _services_started(site: Site) -> Waiting:
     if (active := site.active) is None:
         return
-    until_s = active.vigil.running_s + SERVICES_S
+    until_s = active.detector.running_s + SERVICES_S
     while names := ", ".join(map(repr, active.report.starting_services)):
-        if active not in site.twins or active.vigil.running_s > until_s:
+        if active not in site.twins or active.detector.running_s > until_s:
             what = f"a service has not finished its start: {names}"
             cause = f"{active} stays active" if active in site.twins else f"{active} has ended"
             raise Failure("service-failed", what, cause, "see holdfast-buildbot status")
         yield f"services are starting: {names}"
-    until_s = active.vigil.running_s + ACTIVATION_S
-    while active in site.twins and active.vigil.running_s < until_s:
+    until_s = active.detector.running_s + ACTIVATION_S
+    while active in site.twins and active.detector.running_s < until_s:
         yield None
     status.refuse_failed_services(active.report.warnings)
 
@@ -156,7 +156,7 @@ def _reconfigure(site: Site, patience_s: float) -> Answer:
             _refuse_if_stopping(site)
         if (active := site.active) is None:
             yield "no master is active"
-        elif active.vigil.blocked_s > patience_s + REPORT_S:
+        elif active.detector.blocked_s > patience_s + REPORT_S:
             raise _no_progress(active, patience_s)
         else:
             yield "the active master reconfigures. If that hangs, holdfast-buildbot restart ends it"
@@ -186,7 +186,9 @@ def _refuse_if_failed(site: Site, generation: int) -> None:
 
 def _refuse_if_stalled(site: Site, patience_s: float) -> None:
     for twin in site.twins:
-        idle_s = twin.vigil.stalled_s if twin.role == STARTING else twin.vigil.blocked_s - REPORT_S
+        idle_s = (
+            twin.detector.stalled_s if twin.role == STARTING else twin.detector.blocked_s - REPORT_S
+        )
         if twin.generation == site.asked and idle_s > patience_s:
             raise _no_progress(twin, patience_s)
 
@@ -208,13 +210,15 @@ def _older(site: Site, generation: int) -> list[Twin]:
 
 
 def _is_slow(twin: Twin) -> bool:
-    is_busy = twin.report.build_count > 0 or twin.vigil.lingering_s > LINGERING_S
+    is_busy = twin.report.build_count > 0 or twin.detector.lingering_s > LINGERING_S
     return twin.role == DRAINING and is_busy
 
 
 def _is_stuck(twin: Twin) -> bool:
     is_due = twin.signalled is signal.SIGTERM or not twin.report.build_count
-    return twin.vigil.blocked_s > LINGERING_S or (is_due and twin.vigil.leaving_s > LINGERING_S)
+    return twin.detector.blocked_s > LINGERING_S or (
+        is_due and twin.detector.leaving_s > LINGERING_S
+    )
 
 
 def _is_following(twin: Twin) -> bool:

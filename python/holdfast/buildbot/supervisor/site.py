@@ -111,7 +111,7 @@ class Site:
     def standby(self) -> Twin | None:
         """A master that would take the role at once."""
         ready = (x for x in self._with(STANDBY) if x.report.is_ready and not x.is_leaving)
-        return next((one for one in ready if one.vigil.is_responsive), None)
+        return next((one for one in ready if one.detector.is_responsive), None)
 
     @property
     def is_trying(self) -> bool:
@@ -181,18 +181,18 @@ class Site:
         return (one for one in self.twins if one.role in roles)
 
     def _watch(self, twin: Twin, seconds: float) -> None:
-        vigil = twin.vigil
-        if twin.role != STARTING and not vigil.running_s and not twin.orders.is_trial:
-            self._start_limit_s = max(START_MIN_S, 3 * vigil.starting_s)
+        detector = twin.detector
+        if twin.role != STARTING and not detector.running_s and not twin.orders.is_trial:
+            self._start_limit_s = max(START_MIN_S, 3 * detector.starting_s)
             if twin.generation > self._proven[0] and not twin.is_leaving:
                 self._proven = (twin.generation, twin.environment)
         twin.watch(seconds, has_heir=self.active not in (None, twin))
         if twin.signalled is signal.SIGKILL:
             return
-        why = vigil.verdict(twin.report)
+        why = detector.verdict(twin.report)
         # A candidate has a caller who sees what it does, and who can replace it.
         is_limited = twin.role == STARTING and twin.generation <= self.generation
-        if is_limited and vigil.starting_s > self._start_limit_s:
+        if is_limited and detector.starting_s > self._start_limit_s:
             why = f"it has not started within {self._start_limit_s:.0f} s"
             cause = f"{why}. Its last line: {twin.report.last_line or 'none'}"
             advice = f"it is tried again with twice the time; see {STANDBY_LOG}"
@@ -218,7 +218,7 @@ class Site:
         else:
             note(f"{twin} {processes.describe_end(code)}, and is started again")
             self._has_lost_one = True
-            self._backoff.ended(was_sound=twin.vigil.running_s >= processes.SOUND_S)
+            self._backoff.ended(was_sound=twin.detector.running_s >= processes.SOUND_S)
             if twin.role == STARTING:
                 self.failure = twin.failure("a master does not start")
                 self._failed_starts += 1
@@ -295,7 +295,7 @@ class Site:
         for twin in self.twins:
             is_idle = not (twin.role == ACTIVE or twin.report.build_count)
             if twin.signalled is signal.SIGTERM:
-                if twin.vigil.leaving_s > HURRY_S:
+                if twin.detector.leaving_s > HURRY_S:
                     _kill(twin, f"it has not stopped within {HURRY_S:g} s of restart --now")
             elif twin.generation < self._hurried_below and (has_heir or is_idle):
                 twin.ask_to_end(signal.SIGTERM)
@@ -396,4 +396,4 @@ def _kill(twin: Twin, why: str) -> None:
 def _has_withdrawn(twin: Twin) -> bool:
     """Whether a standby is slow to exit, but would not take the role."""
     patience_s = EXIT_S if twin.report.is_stopping else STUCK_S
-    return twin.role == STANDBY and twin.vigil.lingering_s > patience_s
+    return twin.role == STANDBY and twin.detector.lingering_s > patience_s

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast.buildbot.supervisor import directory, memory, processes, sockets, wire
 from holdfast.buildbot.supervisor.environment import Environment
-from holdfast.buildbot.supervisor.vigil import SLOW_S, Vigil
+from holdfast.buildbot.supervisor.hang_detector import SLOW_S, HangDetector
 from holdfast.buildbot.supervisor.wire import Channel, Failure, Orders, Report
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class Twin:
         """The last signal that has asked it to end."""
         self.reconfigs_before = 0
         """How many reconfigurations had been asked for when it was started."""
-        self.vigil = Vigil()
+        self.detector = HangDetector()
         self._is_shown = False
         """Whether it was asked for the stack of its present blockage."""
         self._is_told = False
@@ -112,20 +112,20 @@ class Twin:
         if self.signalled not in (how, signal.SIGKILL) and (
             self.signalled is not signal.SIGTERM or how is signal.SIGKILL
         ):
-            self.signalled, self.vigil.leaving_s = how, 0.0
+            self.signalled, self.detector.leaving_s = how, 0.0
             processes.send(self.pid, how)
 
     def watch(self, seconds: float, *, has_heir: bool) -> None:
         """Counts the time, and logs where a slow master is. ``has_heir``: another one is active."""
-        report, vigil = self.report, self.vigil
+        report, detector = self.report, self.detector
         is_done = has_heir and self.is_leaving and not (report.build_count or report.has_machines)
-        vigil.passed(seconds, report, is_stopped=processes.is_stopped(self.pid), is_done=is_done)
-        vigil.leaving_s += 0.0 if self.signalled is None else seconds
+        detector.passed(seconds, report, is_stopped=processes.is_stopped(self.pid), is_done=is_done)
+        detector.leaving_s += 0.0 if self.signalled is None else seconds
         self._log_stacks()
         # A short watchdog leaves no time for the stack after a minute.
-        is_slow = vigil.blocked_s >= min(SLOW_S, max(report.watchdog_s or SLOW_S, wire.REPORT_S))
+        is_slow = detector.blocked_s >= min(SLOW_S, max(report.watchdog_s or SLOW_S, wire.REPORT_S))
         if is_slow and not self._is_shown and report.pulse is not None:
-            is_locked = vigil.silent_s > 2 * wire.REPORT_S
+            is_locked = detector.silent_s > 2 * wire.REPORT_S
             processes.send(self.pid, wire.SHOW_THREADS if is_locked else wire.SHOW_REACTOR)
         self._is_shown = is_slow
 
@@ -133,7 +133,7 @@ class Twin:
         """Takes in its newest report. Raises ``EOFError`` when it has ended."""
         for fields in self.reports.receive():
             before, self.report = self.report, wire.parsed(Report, fields)
-            self.vigil.heard(before, self.report)
+            self.detector.heard(before, self.report)
             if self.role != before.role and self._process.returncode is None:
                 memory.rank(self.pid, is_idle=self.is_idle)
 

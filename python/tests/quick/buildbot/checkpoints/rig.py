@@ -39,8 +39,8 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.connectors import calls
 from holdfast.buildbot.gates import lost_workers
 from holdfast.buildbot.separate import layout as separate
-from holdfast.buildbot.separate.standby import duties, layout, shelf
-from holdfast.buildbot.separate.standby.journal import Journal
+from holdfast.buildbot.separate.checkpoints import duties, layout, records
+from holdfast.buildbot.separate.checkpoints.journal import Journal
 
 from .node import Link, Node
 from .parts import Push, builder, scheduler
@@ -156,7 +156,7 @@ class Master:
 
     def checkpoint(self):
         """Reads the cluster's last one."""
-        return self.site.run(Journal(shelf.Shelf(self.link.client.context, "journal")).read())[0]
+        return self.site.run(Journal(records.Shelf(self.link.client.context, "journal")).read())[0]
 
     def sql(self, statement):
         """Returns the first column."""
@@ -346,8 +346,8 @@ class Site:
         turns._reactor = self.clock
         for owner, name, value in (
             (separate, "Cluster", lambda _settings, master: master.rig.link),
-            (shelf, "task", SimpleNamespace(start=defer.ensureDeferred)),
-            (shelf, "deferred_of", defer.ensureDeferred),
+            (records, "task", SimpleNamespace(start=defer.ensureDeferred)),
+            (records, "deferred_of", defer.ensureDeferred),
             (calls, "deferred_of", defer.ensureDeferred),
             (layout, "threads", SimpleNamespace(deferToThread=defer.execute)),
             (duties, "end_process", _end_process),

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 from twisted.internet import defer
 
-from holdfast.buildbot.separate.standby import board
-from holdfast.buildbot.separate.standby.role import Look, Role, State
-from holdfast.buildbot.separate.standby.succession import Membership, Own, continued, founded
+from holdfast.buildbot.separate.checkpoints import notices
+from holdfast.buildbot.separate.checkpoints.role import Look, Role, State
+from holdfast.buildbot.separate.checkpoints.succession import Membership, Own, continued, founded
 
 
 class Cluster:
@@ -132,7 +132,7 @@ class Master:
         tenure.claim = claim
         tenure.head = replace(tenure.head, cluster=look.cluster, fence=self.cluster.fence)
         await tenure.checkpoint()
-        await self.cluster.put(board.ACTIVE, fence=self.cluster.fence)
+        await self.cluster.put(notices.ACTIVE, fence=self.cluster.fence)
 
     async def serve(self, _tenure):
         if self.error:

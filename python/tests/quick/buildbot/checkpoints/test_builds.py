@@ -16,9 +16,9 @@ from buildbot.worker.local import LocalWorker
 from twisted.internet import defer
 
 from holdfast.buildbot.gates.latent import has_instance
-from holdfast.buildbot.separate.standby import duties
-from holdfast.buildbot.separate.standby.board import STOPPED, Board
-from holdfast.buildbot.separate.standby.interrupted import ON_MASTER
+from holdfast.buildbot.separate.checkpoints import duties
+from holdfast.buildbot.separate.checkpoints.interrupted import ON_MASTER
+from holdfast.buildbot.separate.checkpoints.notices import STOPPED, Board
 from holdfast.errors import HoldfastError
 
 from .parts import QUEUEING, Reporter, Step, builder, scheduler

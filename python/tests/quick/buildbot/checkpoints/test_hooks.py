@@ -11,7 +11,7 @@ from twisted.internet import defer, task
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from holdfast.buildbot.separate.standby import inbox, intake, role
+from holdfast.buildbot.separate.checkpoints import inbox, intake, role
 from holdfast.errors import HoldfastError
 
 from .parts import QUEUEING, Poller

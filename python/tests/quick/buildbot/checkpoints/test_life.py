@@ -12,8 +12,8 @@ from buildbot.worker import Worker
 from buildbot.worker.local import LocalWorker
 
 from holdfast.buildbot.separate import crashed
-from holdfast.buildbot.separate.standby import duties, layout, role
-from holdfast.buildbot.separate.standby.board import WISH, Board
+from holdfast.buildbot.separate.checkpoints import duties, layout, role
+from holdfast.buildbot.separate.checkpoints.notices import WISH, Board
 
 from .parts import QUEUEING, builder, scheduler
 from .rig import CHECKPOINT

@@ -10,10 +10,10 @@ import secrets
 import pytest
 from twisted.internet import defer
 
-from holdfast.buildbot.separate.standby import inbox, journal, shelf
-from holdfast.buildbot.separate.standby.inbox import Inbox
-from holdfast.buildbot.separate.standby.journal import Journal
-from holdfast.buildbot.separate.standby.shelf import Shelf, Unreadable, pack
+from holdfast.buildbot.separate.checkpoints import inbox, journal, records
+from holdfast.buildbot.separate.checkpoints.inbox import Inbox
+from holdfast.buildbot.separate.checkpoints.journal import Journal
+from holdfast.buildbot.separate.checkpoints.records import Shelf, Unreadable, pack
 from holdfast.changesources import Fence
 from holdfast.errors import HoldfastError, LimitReached, Refused
 from tests.support.cluster import NO_ELECTIONS, run_cluster
@@ -45,7 +45,7 @@ def read(stored):
 
 
 def test_reader_sees_a_whole_checkpoint_after_any_failure(stored, monkeypatch):
-    monkeypatch.setattr(shelf, "PIECE_BYTES", 100)
+    monkeypatch.setattr(records, "PIECE_BYTES", 100)
     monkeypatch.setattr(journal, "RECORDS_MAX", 4)
     chance, writer, now, confirmed = random.Random(0), Journal(stored), {}, {}
     for _ in range(60):
@@ -119,16 +119,16 @@ def test_unreadable_journal_is_never_taken_for_an_empty_one(stored, pieces, why)
 
 def test_size_of_a_record_is_limited_on_both_sides(monkeypatch):
     larger = pack("1", {"a": "xx"})
-    monkeypatch.setattr(shelf, "RECORD_BYTES_MAX", len('{"format":1,"a":"x"}'))
-    assert shelf.Record("1", 1, 0, pack("1", {"a": "x"})).content()["a"] == "x"
+    monkeypatch.setattr(records, "RECORD_BYTES_MAX", len('{"format":1,"a":"x"}'))
+    assert records.Record("1", 1, 0, pack("1", {"a": "x"})).content()["a"] == "x"
     with pytest.raises(LimitReached, match="has 21 bytes; the limit is 20"):
         pack("1", {"a": "xx"})
     with pytest.raises(Unreadable):
-        shelf.Record("1", 1, 0, larger).content()
+        records.Record("1", 1, 0, larger).content()
 
 
 def test_inbox_gives_whole_pushes_of_its_own_cluster_in_order(stored, monkeypatch):
-    monkeypatch.setattr(shelf, "PIECE_BYTES", 30)
+    monkeypatch.setattr(records, "PIECE_BYTES", 30)
     now = 0
     own, old = (Inbox(stored, address, lambda: now) for address in ("new", "restored"))
     wait(old.post, [{"revision": "old"}])

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 from twisted.internet import defer
 
-from holdfast.buildbot.separate.standby import board, role
-from holdfast.buildbot.separate.standby.role import DROP, KEEP, State
-from holdfast.buildbot.separate.standby.succession import GAP, Membership
+from holdfast.buildbot.separate.checkpoints import notices, role
+from holdfast.buildbot.separate.checkpoints.role import DROP, KEEP, State
+from holdfast.buildbot.separate.checkpoints.succession import GAP, Membership
 from holdfast.errors import LimitReached
 
 from .roles import Cluster
@@ -31,7 +31,7 @@ def log(monkeypatch):
 def test_standby_reads_nothing_until_it_takes_over(site):
     cluster, a, b = site
     assert (cluster.wait(100), b.looks, b.is_open) == (["a"], 1, False)
-    assert (b.joins, cluster.puts) == (1, [board.ACTIVE])
+    assert (b.joins, cluster.puts) == (1, [notices.ACTIVE])
     cluster.kill(a)
     assert (cluster.wait(0.5), b.is_open) == (["b"], True)
     assert cluster.head.floor > a.own.top + GAP
@@ -112,7 +112,7 @@ def test_nobody_adopts_from_before_a_run_on_stock(site):
     cluster.kill(b), cluster.kill(a)
     cluster.start("a", a, membership=Membership(former=cluster.head.site))
     assert "has run without standby=True" in cluster.start("b", b).role.obstacle
-    assert (cluster.wait(60), cluster.puts.count(board.OUTDATED)) == ([], 1)
+    assert (cluster.wait(60), cluster.puts.count(notices.OUTDATED)) == ([], 1)
 
 
 @pytest.mark.parametrize("way_out", ["time", "person", "return"])
@@ -290,7 +290,7 @@ def test_wish_counts_only_for_the_preferred_master_and_the_present_tenure(site):
     cluster, a, _ = site
     a.is_idle = True
     for master, tenure in (("b", cluster.head.tenure), ("a", "earlier")):
-        cluster.notices[board.WISH] = {"master": master, "tenure": tenure}
+        cluster.notices[notices.WISH] = {"master": master, "tenure": tenure}
         assert (cluster.wait(), a.ends) == (["a"], 0)
 
 

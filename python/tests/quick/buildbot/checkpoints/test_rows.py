@@ -9,10 +9,10 @@ import pytest
 import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, FAILURE, RETRY, SKIPPED, SUCCESS
 
-from holdfast.buildbot.separate.standby import adopting, local, reading
-from holdfast.buildbot.separate.standby.reading import Debts
-from holdfast.buildbot.separate.standby.shelf import Unreadable, text_of
-from holdfast.buildbot.separate.standby.succession import Membership
+from holdfast.buildbot.separate.checkpoints import adopting, local, reading
+from holdfast.buildbot.separate.checkpoints.reading import Debts
+from holdfast.buildbot.separate.checkpoints.records import Unreadable, text_of
+from holdfast.buildbot.separate.checkpoints.succession import Membership
 
 from ..connectors.databases import Reactor, running_master
 

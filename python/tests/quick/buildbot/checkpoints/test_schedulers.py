@@ -10,8 +10,8 @@ from buildbot.schedulers.dependent import Dependent
 from buildbot.schedulers.timed import Periodic
 from twisted.internet import defer, task
 
-from holdfast.buildbot.separate.standby import schedulers
-from holdfast.buildbot.separate.standby.refusals import Refusal
+from holdfast.buildbot.separate.checkpoints import schedulers
+from holdfast.buildbot.separate.checkpoints.refusals import Refusal
 
 from .parts import QUEUEING, builder, scheduler
 from .rig import CHECKPOINT

@@ -11,10 +11,10 @@ from buildbot.db.pool import DBThreadPool
 from buildbot.process.properties import Secret
 
 from holdfast.buildbot.core.cluster import ClusterSettings
-from holdfast.buildbot.separate.standby import local, settings
-from holdfast.buildbot.separate.standby.succession import Membership
-from holdfast.buildbot.separate.standby.tables import Tables
-from holdfast.buildbot.separate.standby.tenure import ROLE
+from holdfast.buildbot.separate.checkpoints import local, settings
+from holdfast.buildbot.separate.checkpoints.succession import Membership
+from holdfast.buildbot.separate.checkpoints.tables import Tables
+from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from holdfast.buildbot.separate.standby import local, moves, reading, succession
-from holdfast.buildbot.separate.standby.succession import Head, Membership, Own, Verdict
-from holdfast.buildbot.separate.standby.tables import Tables
+from holdfast.buildbot.separate.checkpoints import local, moves, reading, succession
+from holdfast.buildbot.separate.checkpoints.succession import Head, Membership, Own, Verdict
+from holdfast.buildbot.separate.checkpoints.tables import Tables
 
 HEAD = Head("site", "a", "a", "tenure", "first", parent_top=5, cluster="here", count=2, top=9)
 OWN = Own("a", Membership("site"), "first", 9)

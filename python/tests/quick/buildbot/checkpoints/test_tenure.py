@@ -7,14 +7,14 @@ from buildbot.db.pool import DBThreadPool
 from twisted.internet import defer
 
 from holdfast.buildbot.core.claim import Claim, ClaimLost
-from holdfast.buildbot.separate.standby import local
-from holdfast.buildbot.separate.standby.board import Board
-from holdfast.buildbot.separate.standby.journal import Journal
-from holdfast.buildbot.separate.standby.reading import Debts
-from holdfast.buildbot.separate.standby.shelf import Shelf
-from holdfast.buildbot.separate.standby.succession import Head
-from holdfast.buildbot.separate.standby.tables import Tables
-from holdfast.buildbot.separate.standby.tenure import ROLE, Sources, Tenure
+from holdfast.buildbot.separate.checkpoints import local
+from holdfast.buildbot.separate.checkpoints.journal import Journal
+from holdfast.buildbot.separate.checkpoints.notices import Board
+from holdfast.buildbot.separate.checkpoints.reading import Debts
+from holdfast.buildbot.separate.checkpoints.records import Shelf
+from holdfast.buildbot.separate.checkpoints.succession import Head
+from holdfast.buildbot.separate.checkpoints.tables import Tables
+from holdfast.buildbot.separate.checkpoints.tenure import ROLE, Sources, Tenure
 from holdfast.errors import HoldfastError, LimitReached, NotFound, StaleFence
 
 from .rig import CHECKPOINT

@@ -10,7 +10,7 @@ import pytest
 import sqlalchemy as sa
 
 from holdfast.buildbot.core import timers, watchdog
-from holdfast.buildbot.shared.database import stillness
+from holdfast.buildbot.shared.database import sqlite_unchanged
 
 from .masters import Reactor
 
@@ -54,9 +54,9 @@ def test_watchdog_judges_only_the_reactor_while_the_clock_goes_back(monkeypatch,
 
 def test_reader_rests_only_after_a_late_read_and_never_beside_a_log(tmp_path, monkeypatch):
     seconds = iter(range(0, 100, 2))
-    monkeypatch.setattr(stillness, "time", SimpleNamespace(monotonic=lambda: next(seconds)))
+    monkeypatch.setattr(sqlite_unchanged, "time", SimpleNamespace(monotonic=lambda: next(seconds)))
     (tmp_path / "link").symlink_to("db")
-    still = stillness.Stillness(sa.create_engine(f"sqlite:///{tmp_path}/link"))
+    still = sqlite_unchanged.Stillness(sa.create_engine(f"sqlite:///{tmp_path}/link"))
     for table in "ab":
         with contextlib.closing(sqlite3.connect(tmp_path / "link")) as db:
             db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE {table} (x)")

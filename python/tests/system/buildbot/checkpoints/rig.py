@@ -12,7 +12,7 @@ import sys
 import uuid
 from typing import NamedTuple
 
-from holdfast.buildbot.separate.standby.succession import GAP
+from holdfast.buildbot.separate.checkpoints.succession import GAP
 from tests.support.buildbot.masters import Master, Repository
 from tests.support.checkout import ROOT
 from tests.support.cluster import wait_until

@@ -54,7 +54,7 @@ CANCEL_WHILE_STORED = """
     master.db.builds.addBuild = add_build
 """
 UNAWARE = """
-from holdfast.buildbot.separate.standby import journal
+from holdfast.buildbot.separate.checkpoints import journal
 from holdfast.errors import StaleFence
 
 async def prove(self, fence):
@@ -65,7 +65,7 @@ ShellCommand.addTestResultSets = lambda step: None
 """
 HUNG = """
 from buildbot.changes.base import ReconfigurablePollingChangeSource
-from holdfast.buildbot.separate.standby import duties
+from holdfast.buildbot.separate.checkpoints import duties
 
 class Hung(ReconfigurablePollingChangeSource):
     def poll(self):
@@ -176,7 +176,9 @@ def test_step_needs_a_fenced_write_whatever_its_class(new_rig):
 
 @pytest.mark.full
 def test_change_that_hangs_a_scheduler_twice_is_skipped(new_rig):
-    rig, a, _ = new_rig("import holdfast.buildbot.separate.standby.schedulers as s; s.HUNG_S = 2")
+    rig, a, _ = new_rig(
+        "import holdfast.buildbot.separate.checkpoints.schedulers as s; s.HUNG_S = 2"
+    )
     (a.path / "hang").touch()
     assert a.run_as("active").push("hanging", "poison", "later") == 200
     for is_last in (False, True):

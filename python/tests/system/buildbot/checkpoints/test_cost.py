@@ -32,10 +32,10 @@ QUEUE = f"""
 READS = """
     from unittest import mock
     from twisted.internet import task
-    from holdfast.buildbot.separate.standby import reading, shelf
+    from holdfast.buildbot.separate.checkpoints import reading, records
 
     await task.deferLater(master.reactor, 3)
-    with mock.patch.object(reading, 'read') as rows, mock.patch.object(shelf, 'task') as calls:
+    with mock.patch.object(reading, 'read') as rows, mock.patch.object(records, 'task') as calls:
         await task.deferLater(master.reactor, 10)
     return rows.call_count + calls.start.call_count
 """

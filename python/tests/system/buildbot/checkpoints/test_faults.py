@@ -17,7 +17,7 @@ from .work import Work
 LEASE = 10
 DIE_WHILE_ADOPTING = """
     import os
-    from holdfast.buildbot.separate.standby import {module}
+    from holdfast.buildbot.separate.checkpoints import {module}
     {module}.{function} = lambda *_: os._exit(9)
 """
 

@@ -87,9 +87,9 @@ async def _sleep_once_a_command_runs(seconds):
 
 def _write_checkpoints_at_once():
     """With a simulated clock, tests expect each write to end in its call, as the database's do."""
-    from holdfast.buildbot.separate.standby import shelf
+    from holdfast.buildbot.separate.checkpoints import records
 
-    shelf.deferred_of = lambda future: defer.execute(future.result)
+    records.deferred_of = lambda future: defer.execute(future.result)
 
 
 def _call_from_thread(_clock, function, *args, **kwargs):

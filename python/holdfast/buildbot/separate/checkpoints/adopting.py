@@ -9,12 +9,12 @@ from buildbot.db.model import Model
 from buildbot.process.results import CANCELLED, RETRY
 from buildbot.util.sautils import hash_columns
 
-from holdfast.buildbot.separate.standby.journal import part
-from holdfast.buildbot.separate.standby.tables import STAMP
+from holdfast.buildbot.separate.checkpoints.journal import part
+from holdfast.buildbot.separate.checkpoints.tables import STAMP
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
-    from holdfast.buildbot.separate.standby.tables import Row, Tables
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.tables import Row, Tables
 
 _HAS_NO_REQUEST = """not exists (
     select 1 from buildrequests r where r.buildsetid = buildsets.id and +r.complete = 0)"""

@@ -6,12 +6,18 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.separate.standby import adopting, local
-from holdfast.buildbot.separate.standby.succession import Head, Membership, Own, continued, founded
+from holdfast.buildbot.separate.checkpoints import adopting, local
+from holdfast.buildbot.separate.checkpoints.succession import (
+    Head,
+    Membership,
+    Own,
+    continued,
+    founded,
+)
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
-    from holdfast.buildbot.separate.standby.tables import Tables
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.tables import Tables
 
 
 def join(tables: Tables, head: Head, checkpoint: Checkpoint, own: Own) -> None:

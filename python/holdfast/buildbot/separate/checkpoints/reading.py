@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 from buildbot.process.results import RETRY, SKIPPED
 
-from holdfast.buildbot.separate.standby.shelf import text_of
-from holdfast.buildbot.separate.standby.tables import STAMP
+from holdfast.buildbot.separate.checkpoints.records import text_of
+from holdfast.buildbot.separate.checkpoints.tables import STAMP
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
-    from holdfast.buildbot.separate.standby.tables import Tables
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.tables import Tables
 
 BLAMED_MAX = 50
 BLAMED_BYTES_MAX = 256 << 10

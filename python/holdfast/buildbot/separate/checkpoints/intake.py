@@ -23,12 +23,12 @@ from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note, note_error
 from holdfast.buildbot.core.outage import PAUSE_S, is_outage
 from holdfast.buildbot.core.timers import steady
+from holdfast.buildbot.separate.checkpoints import notices, refusals
+from holdfast.buildbot.separate.checkpoints.inbox import Change, Inbox, described
+from holdfast.buildbot.separate.checkpoints.records import PIECE_BYTES, Shelf
+from holdfast.buildbot.separate.checkpoints.refusals import Refusal
+from holdfast.buildbot.separate.checkpoints.role import State
 from holdfast.buildbot.separate.poll import adding
-from holdfast.buildbot.separate.standby import board, refusals
-from holdfast.buildbot.separate.standby.inbox import Change, Inbox, described
-from holdfast.buildbot.separate.standby.refusals import Refusal
-from holdfast.buildbot.separate.standby.role import State
-from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Shelf
 from holdfast.errors import HoldfastError, LimitReached
 
 if TYPE_CHECKING:
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
     from holdfast._engine.context import Context
     from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
+    from holdfast.buildbot.separate.checkpoints.role import Role
+    from holdfast.buildbot.separate.checkpoints.succession import Head
+    from holdfast.buildbot.separate.checkpoints.tenure import Tenure
     from holdfast.buildbot.separate.poll import Poll
-    from holdfast.buildbot.separate.standby.role import Role
-    from holdfast.buildbot.separate.standby.succession import Head
-    from holdfast.buildbot.separate.standby.tenure import Tenure
 
 STALL_S = 4.0
 """After a longer stall of this master, the proxy may have sent later hooks to another one."""
@@ -73,10 +73,10 @@ class Intake:
         master: BuildMaster,
         patches: Patches,
         role: Role,
-        notices: board.Board,
+        board: notices.Board,
         context: Context,
     ) -> None:
-        self._master, self._role, self._board, self._context = master, role, notices, context
+        self._master, self._role, self._board, self._context = master, role, board, context
         self._clock = steady(master.reactor)
         self._inboxes: dict[str, Inbox] = {}
         self._in_order = defer.DeferredLock()
@@ -102,7 +102,7 @@ class Intake:
 
     async def collect(self, tenure: Tenure, *, is_last: bool = False) -> None:
         """Empties the inbox, if it may have something new."""
-        mail = (tenure.head.fence, self._board.get(board.MAIL))
+        mail = (tenure.head.fence, self._board.get(notices.MAIL))
         if is_last or (mail != self._mail and not await self._is_waking()):
             async with self._in_order:
                 await self._collect(tenure)
@@ -202,7 +202,7 @@ class Intake:
         role, text = self._role, repr(changes)
         if not is_old:
             await self._make_way(changes)
-            if role.state is State.PAUSED and self._mail[1] != self._board.get(board.MAIL):
+            if role.state is State.PAUSED and self._mail[1] != self._board.get(notices.MAIL):
                 raise _refusal(changes, refusals.NOT_ACTIVE)
         if len(text) > PIECE_BYTES and role.site is not None and role.state is not State.PAUSED:
             try:
@@ -222,7 +222,7 @@ class Intake:
         dated = [{**one, "when_timestamp": one.get("when_timestamp") or now} for one in changes]
         try:
             await self._inbox(site).post(dated)
-            await self._board.put(board.MAIL, id=secrets.token_hex(8))
+            await self._board.put(notices.MAIL, id=secrets.token_hex(8))
         except HoldfastError as error:
             raise _refusal(changes, _UNCONFIRMED, error) from None
         if self._role.site is None:

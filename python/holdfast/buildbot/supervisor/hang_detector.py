@@ -18,7 +18,7 @@ SLOW_S = 60.0
 
 
 @dataclass
-class Vigil:
+class HangDetector:
     """How long one master has been in each state, in seconds."""
 
     silent_s: float = 0.0

@@ -21,18 +21,18 @@ from twisted.internet import defer
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of
-from holdfast.buildbot.separate.standby import board
-from holdfast.buildbot.separate.standby.succession import Verdict, is_replaced, judge
-from holdfast.buildbot.separate.standby.tenure import ROLE
+from holdfast.buildbot.separate.checkpoints import notices
+from holdfast.buildbot.separate.checkpoints.succession import Verdict, is_replaced, judge
+from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 from holdfast.errors import HoldfastError, LimitReached
 
 if TYPE_CHECKING:
     from holdfast.buildbot.core.claim import Claim
     from holdfast.buildbot.core.ownership import Ownership
-    from holdfast.buildbot.separate.standby.duties import Duties
-    from holdfast.buildbot.separate.standby.journal import Checkpoint, Journal
-    from holdfast.buildbot.separate.standby.succession import Head, Own
-    from holdfast.buildbot.separate.standby.tenure import Tenure
+    from holdfast.buildbot.separate.checkpoints.duties import Duties
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint, Journal
+    from holdfast.buildbot.separate.checkpoints.succession import Head, Own
+    from holdfast.buildbot.separate.checkpoints.tenure import Tenure
     from holdfast.lease import LeaseHolder
 
 HEAD_START_S = 8.0
@@ -85,12 +85,12 @@ class Role:
         self,
         duties: Duties,
         ownership: Ownership,
-        notices: board.Board,
+        board: notices.Board,
         seconds: Callable[[], float],
         *,
         is_ending: bool,
     ) -> None:
-        self._duties, self._ownership, self._board = duties, ownership, notices
+        self._duties, self._ownership, self._board = duties, ownership, board
         self._now, self._is_ending = seconds, is_ending
         self.state = State.STANDBY
         self.tenure: Tenure | None = None
@@ -158,7 +158,7 @@ class Role:
         await self._duties.serve(tenure)
         self._say(None)
         self._discard_choice()
-        wish = self._board.get(board.WISH)
+        wish = self._board.get(notices.WISH)
         if wish != self._wish[0]:
             self._wish = (wish, self._now())
         heir = self._duties.preferred(tenure.head)
@@ -218,7 +218,7 @@ class Role:
 
     async def _read(self, lease: LeaseHolder, claim: Claim | None) -> Look:
         """Under a claim, always reads. Otherwise only if the checkpoint may have a new writer."""
-        cause, now = (lease, self._board.get(board.ACTIVE)), self._now()
+        cause, now = (lease, self._board.get(notices.ACTIVE)), self._now()
         if claim is None and self._look is not None:
             before, at, look = self._look
             if before == cause and (self.obstacle is None or now < at + LOOK_S):
@@ -231,10 +231,10 @@ class Role:
         has_failed = look.head is not None and look.head == self._attempted
         if look.damage or (has_failed and self._is_chosen()):
             return Verdict.UNREADABLE
-        outdated = self._board.get(board.OUTDATED).get("tenure")
+        outdated = self._board.get(notices.OUTDATED).get("tenure")
         verdict = judge(look.head, look.own, look.cluster, outdated)
         if look.head and verdict is Verdict.OUTDATED and look.head.tenure != outdated:
-            await self._board.put(board.OUTDATED, tenure=look.head.tenure)
+            await self._board.put(notices.OUTDATED, tenure=look.head.tenure)
         return verdict
 
     async def _should_yield(self, head: Head, look: Look, *, has_claim: bool) -> bool:
@@ -257,7 +257,7 @@ class Role:
         is_due = now >= max(self._ready_at + HOME_S, self._wished_at + WISH_S)
         if is_due and not has_claim and self._duties.preferred(head) == me:
             self._wished_at = now
-            await self._board.put(board.WISH, master=me, tenure=head.tenure, at=now)
+            await self._board.put(notices.WISH, master=me, tenure=head.tenure, at=now)
         if head.heir not in (None, me) and vacant_s < HEAD_START_S:
             return True
         return head.master != me and now < self._outage_at + HEAD_START_S

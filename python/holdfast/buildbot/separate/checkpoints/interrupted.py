@@ -15,15 +15,15 @@ from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates import latent, status
 from holdfast.buildbot.gates.leftovers import Leftovers
 from holdfast.buildbot.gates.traces import Leftover
-from holdfast.buildbot.separate.standby.board import STOPPED
-from holdfast.buildbot.separate.standby.journal import part
+from holdfast.buildbot.separate.checkpoints.journal import part
+from holdfast.buildbot.separate.checkpoints.notices import STOPPED
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.separate.standby.board import Board
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
-    from holdfast.buildbot.separate.standby.succession import Head
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.notices import Board
+    from holdfast.buildbot.separate.checkpoints.succession import Head
 
 ON_MASTER = "the master"
 """Takes the place of the worker, whose login says nothing about such a command."""

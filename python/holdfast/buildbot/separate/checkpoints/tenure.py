@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 from twisted.internet import defer
 
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.separate.standby import local, reading
+from holdfast.buildbot.separate.checkpoints import local, reading
 from holdfast.errors import HoldfastError, LeaseLost, NotFound, OtherCluster, StaleFence
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterator
 
     from holdfast.buildbot.core.claim import Claim
-    from holdfast.buildbot.separate.standby.journal import Checkpoint, Journal
-    from holdfast.buildbot.separate.standby.succession import Head
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint, Journal
+    from holdfast.buildbot.separate.checkpoints.succession import Head
     from holdfast.changesources import Fence
 
 ROLE = "holdfast:active"

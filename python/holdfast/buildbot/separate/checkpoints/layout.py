@@ -12,10 +12,10 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.gates.digests import digests_of, whole_of
+from holdfast.buildbot.separate.checkpoints.duties import Duties
+from holdfast.buildbot.separate.checkpoints.role import State
+from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 from holdfast.buildbot.separate.layout import Separate
-from holdfast.buildbot.separate.standby.duties import Duties
-from holdfast.buildbot.separate.standby.role import State
-from holdfast.buildbot.separate.standby.tenure import ROLE
 
 if TYPE_CHECKING:
     from holdfast.buildbot.adapter.gate import Call

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.db.model import Model
 from buildbot.util.sautils import hash_columns
 
-from holdfast.buildbot.separate.standby.shelf import Unreadable
+from holdfast.buildbot.separate.checkpoints.records import Unreadable
 
 if TYPE_CHECKING:
     import sqlite3

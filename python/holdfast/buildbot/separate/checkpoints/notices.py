@@ -10,7 +10,7 @@ from twisted.internet import task
 
 from holdfast.buildbot.core.cluster import BRIEF_S
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.separate.standby.shelf import CLASS
+from holdfast.buildbot.separate.checkpoints.records import CLASS
 from holdfast.errors import HoldfastError, NotFound
 
 if TYPE_CHECKING:

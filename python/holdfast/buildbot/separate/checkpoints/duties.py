@@ -22,16 +22,16 @@ from holdfast.buildbot.gates.locks import Locks
 from holdfast.buildbot.gates.ports import Ports
 from holdfast.buildbot.gates.services import Services
 from holdfast.buildbot.gates.workers import Workers
-from holdfast.buildbot.separate.standby import adopting, board, local, moves
-from holdfast.buildbot.separate.standby.intake import Intake
-from holdfast.buildbot.separate.standby.interrupted import Interrupted
-from holdfast.buildbot.separate.standby.journal import Journal
-from holdfast.buildbot.separate.standby.role import DROP, KEEP, Look, Role, State
-from holdfast.buildbot.separate.standby.schedulers import Schedulers
-from holdfast.buildbot.separate.standby.shelf import Shelf, Unreadable
-from holdfast.buildbot.separate.standby.steps import Steps
-from holdfast.buildbot.separate.standby.succession import Head, Membership
-from holdfast.buildbot.separate.standby.tenure import Sources, Tenure
+from holdfast.buildbot.separate.checkpoints import adopting, local, moves, notices
+from holdfast.buildbot.separate.checkpoints.intake import Intake
+from holdfast.buildbot.separate.checkpoints.interrupted import Interrupted
+from holdfast.buildbot.separate.checkpoints.journal import Journal
+from holdfast.buildbot.separate.checkpoints.records import Shelf, Unreadable
+from holdfast.buildbot.separate.checkpoints.role import DROP, KEEP, Look, Role, State
+from holdfast.buildbot.separate.checkpoints.schedulers import Schedulers
+from holdfast.buildbot.separate.checkpoints.steps import Steps
+from holdfast.buildbot.separate.checkpoints.succession import Head, Membership
+from holdfast.buildbot.separate.checkpoints.tenure import Sources, Tenure
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.core.claim import Claim
     from holdfast.buildbot.core.cluster import Cluster, ClusterSettings
     from holdfast.buildbot.core.ownership import Ownership
-    from holdfast.buildbot.separate.standby.layout import WithStandby
+    from holdfast.buildbot.separate.checkpoints.layout import WithStandby
     from holdfast.lease import LeaseHolder
 
 IDLE_S = 2.0
@@ -70,9 +70,9 @@ class Duties:
         )
         self._clock = clock = steady(master.reactor)
         self.loop = Loop(master.reactor, "following the role", self._round, 0.5)
-        self._board = notices = board.Board(cluster, self.loop.wake)
+        self._board = board = notices.Board(cluster, self.loop.wake)
         self.role = role = Role(
-            self, ownership, notices, clock.seconds, is_ending=not settings.standby
+            self, ownership, board, clock.seconds, is_ending=not settings.standby
         )
         self._database = database = local.Local(master.db.pool)
         self._ports = Ports(master, patches, lambda: role.is_active, is_lent=False)
@@ -80,10 +80,10 @@ class Duties:
         self._workers = Workers(master, patches)
         self._locks = Locks(master, patches)
         self._builds = Builds(master, patches, master.db.pool.do, list, self._workers.leaving)
-        self._interrupted = Interrupted(master, notices, self._name, settings.build_grace)
+        self._interrupted = Interrupted(master, board, self._name, settings.build_grace)
         self._schedulers = Schedulers(master, patches, self._touch)
         self._steps = Steps(master, patches, role, database)
-        self._intake = Intake(master, patches, role, notices, self._context)
+        self._intake = Intake(master, patches, role, board, self._context)
         self._ticking = Loop(master.reactor, "noticing stalls", self._intake.tick, 1.0)
         self._has_paused_bots = False
         self._busy_at = 0.0
@@ -91,7 +91,7 @@ class Duties:
         self.takeover: dict[str, Any] | None = None
         lost_workers.install()
         database.listen()
-        self._watching = spawn(notices.follow(), "watching the other masters")
+        self._watching = spawn(board.follow(), "watching the other masters")
         self._ticking.start()
         self.loop.start()
 
@@ -244,7 +244,7 @@ class Duties:
         """Empties the inbox, and tells the other masters that no checkpoint will follow."""
         await self._intake.collect(tenure, is_last=True)
         await tenure.finish(is_off=True)
-        await self._board.put(board.ACTIVE, fence=0)
+        await self._board.put(notices.ACTIVE, fence=0)
         # A standby accepts hooks until it has seen the notice.
         await task.deferLater(self._clock, IDLE_S)
         await self._intake.collect(tenure, is_last=True)
@@ -322,7 +322,7 @@ class Duties:
 
     async def _announce(self, tenure: Tenure) -> None:
         if self._announced != tenure.head.fence:
-            await self._board.put(board.ACTIVE, fence=tenure.head.fence)
+            await self._board.put(notices.ACTIVE, fence=tenure.head.fence)
             self._announced = tenure.head.fence
 
     async def _end_builds(self, tenure: Tenure, why: str) -> None:

@@ -11,7 +11,7 @@ import secrets
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
-from holdfast.buildbot.separate.standby.shelf import Unreadable
+from holdfast.buildbot.separate.checkpoints.records import Unreadable
 
 GAP = 100_000
 """An heir skips at least this many ids, which a master that is cut off may still use."""

@@ -9,9 +9,9 @@ from buildbot.config import ConfigErrors
 
 from holdfast.buildbot.core import versions
 from holdfast.buildbot.core.cluster import ClusterSettings, plugins_in
+from holdfast.buildbot.separate.checkpoints import local
+from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 from holdfast.buildbot.separate.layout import Separate
-from holdfast.buildbot.separate.standby import local
-from holdfast.buildbot.separate.standby.tenure import ROLE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,7 +34,7 @@ async def choose(master: BuildMaster, given: ClusterSettings) -> Separate:
     if not (given.standby or is_member):
         return Separate(master, given)
     # Imported only here, because it patches parts that an earlier Buildbot lacks.
-    from holdfast.buildbot.separate.standby.layout import WithStandby
+    from holdfast.buildbot.separate.checkpoints.layout import WithStandby
 
     return WithStandby(master, given)
 

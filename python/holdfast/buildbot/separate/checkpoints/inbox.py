@@ -6,11 +6,11 @@ import secrets
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.separate.standby.shelf import Unreadable, pack
+from holdfast.buildbot.separate.checkpoints.records import Unreadable, pack
 from holdfast.errors import LimitReached, Refused
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.separate.standby.shelf import Record, Shelf
+    from holdfast.buildbot.separate.checkpoints.records import Record, Shelf
     from holdfast.changesources import Fence
 
 Change = dict[str, Any]

@@ -15,15 +15,15 @@ from holdfast.buildbot.adapter import activity
 from holdfast.buildbot.core.loops import spawn, wait_at_most
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.separate.standby.journal import part
-from holdfast.buildbot.separate.standby.reading import Debts
+from holdfast.buildbot.separate.checkpoints.journal import part
+from holdfast.buildbot.separate.checkpoints.reading import Debts
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.adapter.gate import Call
     from holdfast.buildbot.adapter.patches import Patches
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
 
 REST_S = 0.5
 """How long a checkpoint waits for the schedulers, in seconds. That only makes repeats rare."""

@@ -25,10 +25,10 @@ from holdfast.buildbot.core.stopping import stop_at_once
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.gates.footprints import Footprints
-from holdfast.buildbot.separate.standby.interrupted import ON_MASTER
-from holdfast.buildbot.separate.standby.journal import part
-from holdfast.buildbot.separate.standby.role import State
-from holdfast.buildbot.separate.standby.tenure import Tenure
+from holdfast.buildbot.separate.checkpoints.interrupted import ON_MASTER
+from holdfast.buildbot.separate.checkpoints.journal import part
+from holdfast.buildbot.separate.checkpoints.role import State
+from holdfast.buildbot.separate.checkpoints.tenure import Tenure
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.adapter.gate import Call
-    from holdfast.buildbot.separate.standby.journal import Checkpoint
-    from holdfast.buildbot.separate.standby.local import Local
-    from holdfast.buildbot.separate.standby.role import Role
+    from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
+    from holdfast.buildbot.separate.checkpoints.local import Local
+    from holdfast.buildbot.separate.checkpoints.role import Role
 
 
 class Steps:

@@ -15,9 +15,9 @@ import sqlalchemy as sa
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import is_outage
-from holdfast.buildbot.separate.standby.shelf import CLASS, text_of
-from holdfast.buildbot.separate.standby.succession import Membership, Own
-from holdfast.buildbot.separate.standby.tables import IDS, Tables
+from holdfast.buildbot.separate.checkpoints.records import CLASS, text_of
+from holdfast.buildbot.separate.checkpoints.succession import Membership, Own
+from holdfast.buildbot.separate.checkpoints.tables import IDS, Tables
 
 if TYPE_CHECKING:
     from buildbot.db.pool import DBThreadPool

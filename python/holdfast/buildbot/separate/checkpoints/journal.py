@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.separate.standby.shelf import PIECE_BYTES, Unreadable, pack, text_of
+from holdfast.buildbot.separate.checkpoints.records import PIECE_BYTES, Unreadable, pack, text_of
 from holdfast.errors import LimitReached
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.separate.standby.shelf import Shelf
+    from holdfast.buildbot.separate.checkpoints.records import Shelf
     from holdfast.changesources import Fence
 
 Checkpoint = dict[str, Any]
