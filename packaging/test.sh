@@ -1,8 +1,8 @@
 #!/bin/sh
 # The life of the Debian package, as docs/start/install.md describes it.
-# scripts/test-deb runs this inside a new system, which has two revisions of the package in /packages.
+# scripts/dev/test-deb runs this inside a new system, which has two revisions of the package in /packages.
 set -eu
-[ -f /packages/test.sh ] || { echo "run scripts/test-deb, which makes a system for this" >&2 && exit 2; }
+[ -f /packages/test.sh ] || { echo "run scripts/dev/test-deb, which makes a system for this" >&2 && exit 2; }
 
 fail() { echo "FAILED: $*" && journalctl --no-pager -n 30 -u 'holdfast*' && exit 1; }
 is() { [ "$2" = "$3" ] || fail "$1 is '$2', not '$3'"; }

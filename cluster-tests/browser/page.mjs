@@ -1,4 +1,4 @@
-// The status page in Chromium (H3), and a foreign page beside it (H2). scripts/test-page runs this file.
+// The status page in Chromium (H3), and a foreign page beside it (H2). scripts/dev/test-page runs this file.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

@@ -49,7 +49,7 @@ fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// Returns the path of the `holdfast` binary that `scripts/releases` provides for the release at `commit`. If the
+/// Returns the path of the `holdfast` binary that `scripts/dev/old-binaries` provides for the release at `commit`. If the
 /// binary is missing, this function [`skip`]s the test and returns `None`. With
 /// `HOLDFAST_RELEASES_OPTIONAL=true`, that skip is allowed in CI too.
 pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
@@ -60,7 +60,7 @@ pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
     if path.is_file() {
         return Ok(Some(path));
     }
-    let why = format!("the release {commit} is missing; scripts/releases --build makes it");
+    let why = format!("the release {commit} is missing; scripts/dev/old-binaries --build makes it");
     let is_optional = std::env::var("HOLDFAST_RELEASES_OPTIONAL").is_ok_and(|is| is == "true");
     let skipped = if is_optional { record(&why) } else { skip(&why) };
     skipped.map(|()| None)

@@ -1,4 +1,4 @@
-//! Tests of clusters simulated from seeds. A failure prints the command that reruns its seed alone: `scripts/simulate
+//! Tests of clusters simulated from seeds. A failure prints the command that reruns its seed alone: `scripts/dev/simulate
 //! SEED`.
 
 mod distance;
@@ -42,7 +42,7 @@ fn seed_count() -> u64 {
 }
 
 fn complain(seed: u64, outcome: &Outcome) -> String {
-    let mut text = format!("seed {seed}, again with: scripts/simulate {seed}\n");
+    let mut text = format!("seed {seed}, again with: scripts/dev/simulate {seed}\n");
     let mut counts = BTreeMap::<_, usize>::new();
     for violation in &outcome.violations {
         let count = counts.entry(violation.invariant).or_default();

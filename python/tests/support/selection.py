@@ -2,7 +2,7 @@
 
 - A test marked ``timed`` needs a timed run, and one marked ``full`` a run at full scale.
   ``-m`` selects them at any scale.
-- ``HOLDFAST_PLAN`` and ``HOLDFAST_RESULTS`` name files that ``scripts/lib/checks/runs.py``
+- ``HOLDFAST_PLAN`` and ``HOLDFAST_RESULTS`` name files that ``scripts/dev/lib/checks/runs.py``
   describes. This module also runs on Python 3.9, so it does not import that one.
 """
 
@@ -17,7 +17,7 @@ import pytest
 from tests.support.outcomes import append
 from tests.support.scale import is_full, is_timed
 
-_PROOF = "only scripts/prove runs it"
+_PROOF = "only scripts/dev/full-size runs it"
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -16,7 +16,7 @@ const WORK_BYTES: usize = 64 << 20;
 
 // N5
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start_three().await?);
     let leader = cluster.leader().await?;

@@ -139,7 +139,7 @@ async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> 
 
 // N10 G5
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     let (syncs, cluster) =
         SlowSyncs::start(Options { network: true, ..Options::default() }).await?;
@@ -194,7 +194,7 @@ async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn near_nodes_fail_over_as_fast_as_in_aafc371() -> anyhow::Result<()> {
     let Some(release) = released("aafc371")? else { return Ok(()) };
     let start = |program| {

@@ -167,7 +167,7 @@ async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
 
 /// A node that is 40 ms away delays no write, unless that node is the leader. The simulation has the exact case.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
     let leader = cluster.leader().await?;

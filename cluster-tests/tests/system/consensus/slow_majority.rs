@@ -8,7 +8,7 @@ use holdfast_cluster_tests::{Options, Percentiles, report, scale};
 use crate::support::slow_syncs::{Part, SlowSyncs};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it needs the default election timeouts, so scripts/prove runs it"]
+#[ignore = "it needs the default election timeouts, so scripts/dev/full-size runs it"]
 async fn slow_syncs_of_a_majority_unseat_no_leader() -> anyhow::Result<()> {
     const SYNC: Duration = Duration::from_secs(3);
     for size in [3, 5] {

@@ -19,7 +19,7 @@ use crate::quick::state::watch::{next_changes, open};
 
 // L1 W1
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn waiters_and_watches_cost_others_nothing() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let (few, many) = (cpu_of_grant(&cluster, 10).await?, cpu_of_grant(&cluster, 1000).await?);

@@ -1,6 +1,6 @@
 //! Tests the status page of real nodes: what each role sees, and what the page still shows without a quorum. // H3 A3
 //!
-//! `scripts/test-page` tests the page in a browser.
+//! `scripts/dev/test-page` tests the page in a browser.
 
 use std::process::Command;
 

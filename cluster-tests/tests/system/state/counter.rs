@@ -72,7 +72,7 @@ pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<
 /// retry one after another, so that they conflict less often.
 // S3
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/prove runs it"]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let count = 32;
     let each = scale(200, 20);

@@ -56,7 +56,7 @@ class Checkout:
         return self.run("git", "rev-parse", "--short=8", "HEAD").strip()
 
     def checks(self, *arguments, **more):
-        return self.run(sys.executable, ROOT / "scripts/lib/run_checks.py", *arguments, **more)
+        return self.run(sys.executable, ROOT / "scripts/dev/lib/run_checks.py", *arguments, **more)
 
 
 @pytest.fixture

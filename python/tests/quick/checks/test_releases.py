@@ -8,13 +8,18 @@ import pytest
 
 from tests.support.checkout import ROOT
 
-REAL = [".ci/run", "scripts/releases", "scripts/lib/phases.bash", "scripts/lib/rust.bash"]
+REAL = [
+    ".ci/run",
+    "scripts/dev/old-binaries",
+    "scripts/dev/lib/phases.bash",
+    "scripts/dev/lib/rust.bash",
+]
 STAND_INS = {
-    "scripts/lib/packages": "",
-    "scripts/lib/summary": "",
-    "scripts/verify": "echo first build",
+    "scripts/dev/lib/packages": "",
+    "scripts/dev/lib/summary": "",
+    "scripts/dev/verify": "echo first build",
     "scripts/test": """
-        . scripts/lib/phases.bash
+        . scripts/dev/lib/phases.bash
         echo "tests: optional=$HOLDFAST_RELEASES_OPTIONAL"
         all_passed
     """,
@@ -22,7 +27,7 @@ STAND_INS = {
     "bin/xz": 'cat "$3"',
     "bin/cargo": 'mkdir -p "$7/release" && printf built >"$7/release/holdfast"',
 }
-COMMITS = re.findall(r"\b[0-9a-f]{7}\b", (ROOT / "scripts/releases").read_text())
+COMMITS = re.findall(r"\b[0-9a-f]{7}\b", (ROOT / "scripts/dev/old-binaries").read_text())
 
 
 @pytest.fixture

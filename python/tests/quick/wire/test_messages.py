@@ -1,6 +1,7 @@
 """The generated messages load on every supported protobuf version.
 
-Each environment of scripts/test-python has one protobuf version, and this file runs in all of them.
+Each environment of scripts/dev/test-python has one protobuf version, and this file runs in all of
+them.
 """
 
 from __future__ import annotations

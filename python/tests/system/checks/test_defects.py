@@ -1,4 +1,4 @@
-"""``scripts/defects`` counts a defect as noticed only if it makes a passing test fail."""
+"""``scripts/dev/defects`` counts a defect as noticed only if it makes a passing test fail."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TEST = "python/tests/quick/buildbot/test_rule.py"
 @pytest.fixture
 def defects(checkout):
     programs = {
-        "scripts/python-environment": "#!/bin/sh\n",
+        "scripts/dev/python-environment": "#!/bin/sh\n",
         "target/python/buildbot/bin/python": f'#!/bin/sh\nexec "{sys.executable}" "$@"\n',
     }
     checkout.write({**programs, "python/rule.py": MODULE})
@@ -34,7 +34,9 @@ def defects(checkout):
 
     def run(assertion, *arguments, code):
         checkout.write({TEST: f"from rule import may_write\ndef test(): assert {assertion}\n"})
-        return checkout.run(sys.executable, ROOT / "scripts/lib/defects.py", *arguments, code=code)
+        return checkout.run(
+            sys.executable, ROOT / "scripts/dev/lib/defects.py", *arguments, code=code
+        )
 
     return run
 

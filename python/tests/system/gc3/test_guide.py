@@ -15,7 +15,7 @@ from tests.support.tls import files_with_secret
 
 
 def is_installed() -> bool:
-    """Whether the package is in this environment, as scripts/test-python installs it."""
+    """Whether the package is in this environment, as scripts/dev/test-python installs it."""
     try:
         return bool(metadata.distribution("holdfast-cluster"))
     except metadata.PackageNotFoundError:

@@ -132,7 +132,7 @@ async fn a_snapshot_that_does_not_fit_is_named_on_both_nodes() -> anyhow::Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes minutes, so scripts/prove runs it"]
+#[ignore = "it takes minutes, so scripts/dev/full-size runs it"]
 async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
     let page = include_str!("../../../../../docs/operating/disks.md");
     let size = page.lines().find_map(|line| line.strip_prefix("| 128 MiB | ")?.split(' ').next());
@@ -164,7 +164,7 @@ async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
 
 /// `HOLDFAST_SEED=N` or `N..M` chooses the seeds. Odd seeds run on XFS.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes minutes, so scripts/prove runs it"]
+#[ignore = "it takes minutes, so scripts/dev/full-size runs it"]
 async fn deleting_leads_from_any_full_disk_back_to_health() -> anyhow::Result<()> {
     let first = u64::from(rand::random::<u32>());
     let seeds: Range<u64> =

@@ -42,13 +42,13 @@ async fn xfs_allocates_nothing_ahead_of_the_state() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes minutes, so scripts/prove runs it"]
+#[ignore = "it takes minutes, so scripts/dev/full-size runs it"]
 async fn a_node_comes_to_rest_and_keeps_to_its_documented_disk_on_xfs() -> anyhow::Result<()> {
     at_all_sizes(FileSystem::Xfs).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes minutes, so scripts/prove runs it"]
+#[ignore = "it takes minutes, so scripts/dev/full-size runs it"]
 async fn a_node_comes_to_rest_and_keeps_to_its_documented_disk_on_ext4() -> anyhow::Result<()> {
     at_all_sizes(FileSystem::Ext4).await
 }

@@ -68,14 +68,14 @@ def prepared(suite, commit=None):
 
 
 def _package(source, program, directory):
-    _run(source / "scripts/package-deb", program, directory)
+    _run(source / "scripts/dev/package-deb", program, directory)
     wheel = ("build", "--target=wheel", "--directory", directory)
     _run_base("hatchling", *wheel, cwd=source / "python")
 
 
 def _package_commit(commit, directory):
     program = ROOT / "target/releases" / commit[:7] / "holdfast"
-    assert program.exists(), f"{program} is missing; run scripts/releases --build"
+    assert program.exists(), f"{program} is missing; run scripts/dev/old-binaries --build"
     with tempfile.TemporaryDirectory() as source:
         _run("git", "-C", ROOT, "archive", "--output", f"{source}/source.tar", commit)
         _run("tar", "-xf", "source.tar", cwd=source)

@@ -1,0 +1,45 @@
+# shellcheck shell=bash
+# Runs commands as named phases, and sums them up when the outermost script ends.
+# Sourced from the root of the checkout.
+
+# Debian keeps HAProxy and mkfs there.
+PATH=$PATH:/usr/sbin:/sbin
+
+if [[ -z ${HOLDFAST_RUN:-} ]]; then
+  HOLDFAST_RUN=$(mktemp -d)
+  export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips HOLDFAST_FAILURES=$HOLDFAST_RUN/failures
+  export HOLDFAST_PLAN=$HOLDFAST_RUN/plan HOLDFAST_RESULTS=$HOLDFAST_RUN/results
+  echo '{}' >"$HOLDFAST_PLAN"
+  touch "$HOLDFAST_RUN/phases" "$HOLDFAST_RESULTS" "$HOLDFAST_SKIPS" "$HOLDFAST_FAILURES"
+  trap 'status=$?; scripts/dev/lib/summary "$SECONDS" "$status"; rm -r "$HOLDFAST_RUN"' EXIT
+  # Otherwise an interrupted run would be summed up as passed.
+  trap 'exit 130' INT
+  trap 'exit 143' TERM
+fi
+
+checks() { "${PYTHON:-python3}" scripts/dev/lib/run_checks.py "$@"; }
+
+# phase NAME COMMAND...: runs the command, and notes its output, time and status.
+# It succeeds even if the command fails, so that one run shows all failures: see all_passed.
+phase() {
+  local name=$1 began=$SECONDS status=0
+  shift
+  echo "== $name"
+  "$@" 2>&1 | tee -a "$HOLDFAST_RUN/$name.log" || status=$?
+  printf '%s\t%s\t%s\n' "$name" $((SECONDS - began)) "$status" >>"$HOLDFAST_RUN/phases"
+}
+
+# together FIRST SECOND: runs two functions at once. The output of the second follows that of the first.
+together() {
+  local output
+  output=$(mktemp -p "$HOLDFAST_RUN")
+  # A pipeline, because a job that is started with & ignores SIGINT, and so would all its children.
+  "$2" >"$output" 2>&1 | "$1"
+  cat "$output"
+}
+
+# Whether no phase has failed so far.
+all_passed() { ! cut -f3 "$HOLDFAST_RUN/phases" | grep -vx 0 >/dev/null; }
+
+# passed NAME: whether that phase has passed.
+passed() { grep -q "^$1"$'\t.*\t0$' "$HOLDFAST_RUN/phases"; }

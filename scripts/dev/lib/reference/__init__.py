@@ -1,0 +1,1 @@
+"""Generates docs/reference; scripts/dev/reference runs it."""

@@ -1,1 +1,0 @@
-"""Generates docs/reference; scripts/reference runs it."""
