@@ -2,7 +2,7 @@
 """Generates holdfast/_wire from the definitions in proto/, or looks whether it is up to date.
 
 The generator is grpcio-tools 1.71.2: what it writes loads on protobuf 5.29 and the two majors
-after it, what newer ones write locks users out (B1). Two things are mended:
+after it, what newer ones write locks users out. Two things are mended:
 
 - messages import each other by where they lie in the package, not by ``holdfast.v1``;
 - stubs say of what a mapping is, so that ``mypy --strict`` takes them.

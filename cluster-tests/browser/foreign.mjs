@@ -1,4 +1,5 @@
-// A page of another origin tries every path of a node's two ports (H2).
+// A page of another origin tries every path of a node's two ports.
+// guarantee: no-cross-site-access
 
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";

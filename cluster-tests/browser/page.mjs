@@ -1,4 +1,5 @@
-// The status page in Chromium (H3), and a foreign page beside it (H2). scripts/dev/test-page runs this file.
+// The status page in Chromium, and a foreign page beside it. scripts/dev/test-page runs this file.
+// guarantee: status-without-quorum, no-cross-site-access
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -60,9 +61,9 @@ async function inspect(page, name) {
   }
 }
 
-function report(what, figure, rule = "H3") {
+function report(what, figure) {
   console.log(`  ${what}: ${figure}`);
-  if (process.env.HOLDFAST_FIGURES) appendFileSync(process.env.HOLDFAST_FIGURES, `${rule} ${what}\t${figure}\n`);
+  if (process.env.HOLDFAST_FIGURES) appendFileSync(process.env.HOLDFAST_FIGURES, `page: ${what}\t${figure}\n`);
 }
 
 const tests = {
@@ -266,7 +267,7 @@ const tests = {
   },
 
   async "a foreign page"() {
-    report("routes closed to a foreign page", await foreign.isShutOut(open), "H2");
+    report("routes closed to a foreign page", await foreign.isShutOut(open));
   },
 };
 

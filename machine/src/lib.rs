@@ -63,7 +63,7 @@ pub use base::thousands::grouped;
 pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
 pub use base::{Bytes, digest, level, limits, owners};
 pub use connectors::ownership::{changesources, locks, masters};
-/// The old name of [`values`], for programs written against commit ea948bb.
+/// The old name of [`values`], for programs written against release 0.1.0.
 #[doc(hidden)]
 pub use connectors::values as state;
 pub use connectors::values::creators;

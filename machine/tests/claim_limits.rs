@@ -1,6 +1,7 @@
-//! C6, C7, G9: tests three limits: waiters per change source, change sources that one lease waits for, and claims per
+//! Tests three limits: waiters per change source, change sources that one lease waits for, and claims per
 //! master (counting every member of a group). Also frees many change sources at once, and checks that each log entry
 //! grants only a limited number of them to waiters.
+// guarantee: fair-claim-queue, bounded-resources
 
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
@@ -121,7 +122,7 @@ fn one_lease_waits_for_at_most_4_096_and_gets_them_in_bounded_steps() {
     cluster.is_sound();
 }
 
-// C7
+// guarantee: groups-move-together
 #[test]
 fn a_group_counts_with_all_its_members_among_the_10_000_of_a_master() {
     let most = u64::from(CLAIMS_PER_MASTER_MAX);
@@ -151,7 +152,7 @@ fn a_group_counts_with_all_its_members_among_the_10_000_of_a_master() {
     cluster.is_sound();
 }
 
-// C7 C6
+// guarantee: groups-move-together, fair-claim-queue
 #[test]
 fn groups_are_granted_whole_and_one_entry_grants_no_more_than_one_full_group() {
     const GROUPS: u64 = 3;

@@ -1,5 +1,6 @@
-//! S5, G9: tests the queue of callers that wait to create a value. The queue has a size limit, and is emptied when the
+//! Tests the queue of callers that wait to create a value. The queue has a size limit, and is emptied when the
 //! value is written. If many waiters expire together, removal takes several log entries; meanwhile they are ignored.
+// guarantee: compute-once, bounded-resources
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};

@@ -1,4 +1,5 @@
-//! L1, L4, L5, G9: tests each limit on locks, both at the limit and beyond it.
+//! Tests each limit on locks, both at the limit and beyond it.
+// guarantee: lock-slots, bounded-resources
 
 use holdfast_machine::limits::{GRANTS_PER_ENTRY_MAX, PAGE_MAX, WAITERS_PER_SOURCE_MAX};
 use holdfast_machine::locks::{
@@ -153,8 +154,7 @@ fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
     assert_eq!(((first.len() + rest.len()) as u64, more), (LOCKS_PER_LEASE_MAX, false));
 }
 
-/// Regression test: a waiter moved to the back of the queue each time it lost its lease, and so never reached the front
-/// of a long queue.
+/// A waiter that moved to the back each time it lost its lease would never reach the front of a long queue.
 #[test]
 fn a_waiter_keeps_its_turn_under_a_new_lease() {
     let mut cluster = Cluster::new();
@@ -180,8 +180,7 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     cluster.is_sound();
 }
 
-/// Regression test: if a waiter held too many locks when its turn came, the waiter was silently dropped from the queue
-/// and waited forever.
+/// A waiter that holds too many locks when its turn comes must not be dropped silently, or it would wait forever.
 #[test]
 fn places_count_as_locks_of_a_lease() {
     let mut cluster = Cluster::new();

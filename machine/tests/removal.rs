@@ -1,4 +1,5 @@
-//! S9: removals that meet leases which no script can make: lapsed ones that still have rows, and withheld ones.
+//! Removals that meet leases which no script can make: lapsed ones that still have rows, and withheld ones.
+// guarantee: safe-removal
 
 use holdfast_machine::limits::LEASES_ENDED_PER_ENTRY_MAX;
 use holdfast_machine::removal::{self, Target};

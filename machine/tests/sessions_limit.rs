@@ -1,5 +1,6 @@
-//! G4, G9: tests the limit of 100,000 sessions. At the limit, a new session can be opened as soon as an old one is
+//! Tests the limit of 100,000 sessions. At the limit, a new session can be opened as soon as an old one is
 //! closed or has expired. This holds even though each log entry removes only a limited number of expired sessions.
+// guarantee: exactly-once, bounded-resources
 
 use holdfast_machine::{Command, Refusal, Reply, Request, limits, sessions};
 

@@ -1,4 +1,5 @@
-//! G9: tests transactions at their size limits, and with one key or byte too many.
+//! Tests transactions at their size limits, and with one key or byte too many.
+// guarantee: bounded-resources
 
 use holdfast_machine::limits::{
     CONFLICTS_NAMED_MAX, ENTRY_BYTES_MAX, NAME_BYTES_MAX, OUTCOME_BYTES_MAX, TRANSACTION_BYTES_MAX,
@@ -132,7 +133,7 @@ fn a_transaction_of_keys_alone_fits_into_an_entry() {
     assert_eq!(committed, Ok(stm::Reply::Committed));
 }
 
-// Regression test: a forwarded 2.8 MB commit used 184 MiB on the leader before it was refused.
+// Decoded, a forwarded commit of 2.8 MB would take 184 MiB on the leader.
 #[test]
 fn a_commit_far_above_the_limit_is_not_decoded() {
     let decode = |count| {

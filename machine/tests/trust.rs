@@ -1,5 +1,6 @@
-//! A2, A5, A6, G9: tests the limits on credentials, invitations and the seed. Also tests that removing a resource, such
+//! Tests the limits on credentials, invitations and the seed. Also tests that removing a resource, such
 //! as a session or a lease, removes the row that records its owner.
+// guarantee: single-use-join, credentials-own-their-sessions
 
 use std::ops::Range;
 
@@ -165,8 +166,8 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     assert_eq!(later.audit(), Ok(Vec::new()));
 }
 
-/// Regression test: an idle leader did not advance the cluster clock, on which invitations to join expire. So after
-/// each change of leader, an invitation was valid for its full lifetime again.
+/// Invitations expire on the cluster clock, so an idle leader must advance it. Otherwise each change of leader would
+/// give an invitation its full lifetime again.
 #[test]
 fn the_clock_runs_until_the_last_invitation_expires() {
     let mut cluster = secured();

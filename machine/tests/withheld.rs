@@ -1,4 +1,5 @@
-//! N6, L3: a successor withholds what old leases held, for their whole ttl.
+//! A successor withholds what old leases held, for their whole ttl.
+// guarantee: safe-restore, lost-locks-are-reported
 
 use holdfast_machine::locks::{self, LABEL_BYTES_MAX, Requester, Slots, WITHHELD, Want};
 use holdfast_machine::{Command, Refusal, Reply, Request, changesources, level, masters};

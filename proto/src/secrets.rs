@@ -303,7 +303,7 @@ mod tests {
         }
     }
 
-    // A2
+    // guarantee: single-use-join
     #[test]
     fn every_wrong_or_missing_character_is_noticed() {
         let word = line().encode();
@@ -318,7 +318,7 @@ mod tests {
         }
     }
 
-    // A4
+    // guarantee: no-leaked-secrets
     #[test]
     fn messages_contain_no_secret() {
         let token = String::from(line().secret);
@@ -328,7 +328,7 @@ mod tests {
         assert!(!format!("{as_path} {as_content} {:?}", line()).contains("0303"));
     }
 
-    // A4 A6
+    // guarantee: no-leaked-secrets, one-cluster-per-seed
     #[test]
     fn a_seed_is_read_as_editors_leave_it_and_is_never_quoted() {
         let text = format!(

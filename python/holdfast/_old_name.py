@@ -1,6 +1,6 @@
 """Warns if the package is installed under its old name as well.
 
-The distribution of version ea948bb was called ``holdfast``. That name belongs to another project on
+The distribution of version 0.1.0 was called ``holdfast``. That name belongs to another project on
 PyPI, so the distribution is now called ``holdfast-cluster``. pip treats them as two distributions,
 but both own the files of this package, and uninstalling one of them breaks the other.
 """

@@ -1,4 +1,4 @@
-"""Judges whether a site would survive the loss of a machine (D17). Nothing here does any IO."""
+"""Judges whether a site would survive the loss of a machine. Nothing here does any IO."""
 
 from __future__ import annotations
 

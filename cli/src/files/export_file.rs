@@ -324,7 +324,7 @@ mod tests {
         Ok(rows)
     }
 
-    // S7
+    // guarantee: lossless-export
     #[test]
     fn what_is_written_is_read() {
         let file = file();
@@ -349,7 +349,7 @@ mod tests {
         );
     }
 
-    // S7 G11
+    // guarantee: lossless-export, checked-input
     #[test]
     fn a_file_cut_anywhere_is_refused_at_its_last_line() {
         let file = file();
@@ -379,7 +379,7 @@ mod tests {
         }
     }
 
-    // S7 G11
+    // guarantee: lossless-export, checked-input
     #[test]
     fn a_file_with_any_byte_changed_is_refused() {
         let file = file();
@@ -392,7 +392,7 @@ mod tests {
         }
     }
 
-    // S7 G11
+    // guarantee: lossless-export, checked-input
     #[test]
     fn errors_name_the_line() {
         let text = String::from_utf8(file()).unwrap();
@@ -418,7 +418,7 @@ mod tests {
         assert!(later.what.contains("holdfast.export/v2"), "{}", later.what);
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_line_without_end_takes_no_memory() {
         let endless = io::BufReader::new(io::repeat(b'x'));

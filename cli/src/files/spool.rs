@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    /// Regression: an export into a pager that waited ended with "no node answered".
+    /// An export into a pager does not time out while the pager waits.
     #[tokio::test]
     async fn a_reader_that_pauses_blocks_nothing_and_loses_nothing() -> io::Result<()> {
         let (mut reader, writer) = io::pipe()?;

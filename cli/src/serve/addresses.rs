@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(peer(&[("client", "10.77.0.1:7481")]), ("127.0.0.1:7481".into(), None));
     }
 
-    // A6
+    // guarantee: one-cluster-per-seed
     #[test]
     fn a_node_with_a_seed_finds_its_name_and_listens_for_it() {
         let names = ["h-1.svc:1", "h-10.svc:1", "h-10.svc:1", "db.x:1", "db.y:1", "n1:2"];

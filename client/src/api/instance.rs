@@ -298,7 +298,7 @@ mod tests {
         instance.secret
     }
 
-    // M3
+    // guarantee: one-lease-per-master
     #[test]
     fn restart_keeps_the_secret() -> TestResult {
         let dir = tempfile::tempdir()?;
@@ -315,7 +315,7 @@ mod tests {
         Ok(())
     }
 
-    // M3
+    // guarantee: one-lease-per-master
     #[test]
     fn second_holder_gets_another_secret() -> TestResult {
         let dir = tempfile::tempdir()?;
@@ -334,7 +334,7 @@ mod tests {
         Ok(())
     }
 
-    // M3
+    // guarantee: one-lease-per-master
     #[test]
     fn copied_file_gets_another_secret() -> TestResult {
         let dir = tempfile::tempdir()?;
@@ -353,7 +353,7 @@ mod tests {
         Ok(())
     }
 
-    // M3
+    // guarantee: one-lease-per-master
     #[test]
     fn renamed_file_keeps_its_secret_and_a_copy_in_its_place_does_not() -> TestResult {
         let dir = tempfile::tempdir()?;
@@ -369,7 +369,7 @@ mod tests {
         Ok(())
     }
 
-    // M3
+    // guarantee: one-lease-per-master
     #[test]
     fn other_machine_gets_another_secret() -> TestResult {
         let dir = tempfile::tempdir()?;

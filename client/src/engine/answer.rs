@@ -244,7 +244,7 @@ mod tests {
         Answer::from_status(&status(code, reason, DOMAIN, Some("no")))
     }
 
-    // G5
+    // guarantee: three-outcomes
     #[test]
     fn only_applied_no_is_definite() {
         for applied in [None, Some("unknown"), Some("yes"), Some("")] {

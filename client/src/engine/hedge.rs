@@ -189,7 +189,7 @@ mod tests {
         wait
     }
 
-    // N5
+    // guarantee: leader-failover
     #[test]
     fn second_attempt_waits_for_three_times_the_latency_within_limits() {
         for (took, wait) in [(1, 350), (116, 350), (117, 351), (300, 900), (334, 1000)] {
@@ -199,7 +199,7 @@ mod tests {
         }
     }
 
-    // N10
+    // guarantee: distant-nodes
     #[test]
     fn few_calls_are_hedged_however_slow_and_fast_ones_are_mixed() {
         for (slow, every) in [400, 600, 900].into_iter().flat_map(|s| (1..80).map(move |n| (s, n)))

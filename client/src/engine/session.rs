@@ -375,7 +375,7 @@ mod tests {
         session.allot(Deadline::after(60 * SECOND)).await
     }
 
-    // G4
+    // guarantee: exactly-once
     #[tokio::test]
     async fn first_incomplete_is_the_lowest_seq_not_answered() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -396,7 +396,8 @@ mod tests {
         Ok(())
     }
 
-    // G4: by the time a later write is answered, the cluster refuses all attempts of a cancelled write.
+    // By the time a later write is answered, the cluster refuses all attempts of a cancelled write.
+    // guarantee: exactly-once
     #[tokio::test]
     async fn writes_after_one_given_up_go_through_the_log() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -422,7 +423,7 @@ mod tests {
         Ok(())
     }
 
-    // G13
+    // guarantee: no-late-write
     #[tokio::test]
     async fn later_write_waits_only_for_writes_older_than_the_abandoned_one() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -439,7 +440,7 @@ mod tests {
         Ok(())
     }
 
-    // G13 T3
+    // guarantee: no-late-write, commit-outcomes
     #[tokio::test]
     async fn uncertain_commit_keeps_its_reply_and_holds_up_no_write() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -452,7 +453,7 @@ mod tests {
         Ok(())
     }
 
-    // G13
+    // guarantee: no-late-write
     #[tokio::test]
     async fn write_is_skipped_once_it_was_not_polled_for_2_s() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -467,7 +468,7 @@ mod tests {
         Ok(())
     }
 
-    // G4
+    // guarantee: exactly-once
     #[tokio::test]
     async fn write_257_waits_for_the_first_one() -> Result<(), Error> {
         let session = session(600 * SECOND);
@@ -487,7 +488,8 @@ mod tests {
         Ok(())
     }
 
-    // G4: a write ends before its session can expire.
+    // A write ends before its session can expire.
+    // guarantee: exactly-once
     #[tokio::test]
     async fn old_session_is_not_used_for_a_new_write() {
         let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None));

@@ -173,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    // M5
+    // guarantee: holder-knows-first
     #[test]
     fn count_leaves_one_percent_and_ten_milliseconds() {
         assert_eq!(counted(Duration::from_secs(10)), Duration::from_millis(9_890));
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(counted(Duration::from_millis(5)), Duration::ZERO);
     }
 
-    // M5
+    // guarantee: holder-knows-first
     #[test]
     fn late_reply_revives_nothing() {
         let start = BootTime::now();
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(expiry.until(), end);
     }
 
-    // M5
+    // guarantee: holder-knows-first
     #[test]
     fn reply_in_time_moves_the_end_and_never_back() {
         let start = BootTime::now();
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(expiry.loss_at(later), Some(Loss::Expired));
     }
 
-    // M6
+    // guarantee: lease-grace
     #[test]
     fn end_moves_up_only_while_the_lease_lives() {
         let start = BootTime::now();
@@ -230,7 +230,8 @@ mod tests {
         assert!(expiry.until() <= BootTime::now());
     }
 
-    // M5: the loss is reported without a caller polling for it.
+    // The loss is reported without a caller polling for it.
+    // guarantee: holder-knows-first
     #[tokio::test]
     async fn loss_is_told_when_the_clock_reaches_the_end() {
         let expiry = Expiry::new(BootTime::now() + Duration::from_millis(30));
@@ -239,7 +240,8 @@ mod tests {
         assert!(BootTime::now() >= expiry.until());
     }
 
-    // M5: a direct check sees the loss even if the timer is late.
+    // A direct check sees the loss even if the timer is late.
+    // guarantee: holder-knows-first
     #[tokio::test]
     async fn check_needs_no_timer() {
         let expiry = Expiry::new(BootTime::now());
@@ -247,7 +249,7 @@ mod tests {
         assert_eq!(expiry.lost().await, Loss::Expired);
     }
 
-    // M6
+    // guarantee: lease-grace
     #[test]
     fn connection_count_ends_a_lease_that_has_time_left() {
         let start = BootTime::now();
@@ -268,7 +270,7 @@ mod tests {
         assert_eq!(expiry.until(), later);
     }
 
-    // M6
+    // guarantee: lease-grace
     #[test]
     fn detached_lease_counts_from_its_renewal_alone() {
         let start = BootTime::now();

@@ -144,7 +144,7 @@ mod tests {
         Arc::new(object)
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn shared_child_is_stored_once() {
         let shared = parent("shared", &[]);
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(family.name(None, Vec::new()).unwrap(), records);
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn chain_of_100_000_needs_no_deep_stack() {
         let mut chain = parent("link", &[]);
@@ -200,7 +200,7 @@ mod tests {
         }
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn children_may_refer_back() {
         let child = || {

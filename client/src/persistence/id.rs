@@ -64,7 +64,7 @@ impl FromStr for Id {
 mod tests {
     use super::*;
 
-    // P1
+    // guarantee: unique-object-ids
     #[test]
     fn order_of_texts_is_order_of_numbers() {
         let ids = [LOWEST, LOWEST + 9, LOWEST + 10, 2 * LOWEST, HIGHEST];

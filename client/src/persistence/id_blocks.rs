@@ -70,7 +70,7 @@ mod tests {
         Id::LOWEST.get() + range.start..Id::LOWEST.get() + range.end
     }
 
-    // G4
+    // guarantee: exactly-once
     #[test]
     fn ids_of_a_replaced_cluster_are_forgone() {
         let mut blocks = IdBlocks::default();
@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(blocks.take(1), None);
     }
 
-    // P1
+    // guarantee: unique-object-ids
     #[test]
     fn no_id_is_taken_twice() {
         let mut blocks = IdBlocks::default();

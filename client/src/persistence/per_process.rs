@@ -49,7 +49,8 @@ mod tests {
 
     use super::*;
 
-    // P4 P1: a forked child process creates a new value instead of using the one inherited from its parent.
+    // A forked child process creates a new value instead of using the one inherited from its parent.
+    // guarantee: fork-safe-ids, unique-object-ids
     #[test]
     fn each_process_has_its_own() {
         let per_process = PerProcess::new();

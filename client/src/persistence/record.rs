@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn references_come_off_again() {
         for count in [0, 1, 3] {
@@ -182,7 +182,7 @@ mod tests {
         assert!(record("1", &[0; 8]).split().unwrap_err().contains("not an id"));
     }
 
-    // P3 G9
+    // guarantee: atomic-saves, bounded-resources
     #[test]
     fn limits_hold_and_one_more_is_refused_with_both_numbers() {
         let body = |bytes| Object::new("Big", vec![0; bytes]);

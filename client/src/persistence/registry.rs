@@ -74,7 +74,7 @@ mod tests {
         make_store(uri).expect_err("it names no store")
     }
 
-    // P5
+    // guarantee: stores-from-uris
     #[test]
     fn bare_path_means_a_file() {
         for (uri, name) in [
@@ -90,7 +90,7 @@ mod tests {
         }
     }
 
-    // P5
+    // guarantee: stores-from-uris
     #[test]
     fn unknown_scheme_lists_those_that_are_known() {
         let said = error("nope://x").to_string();
@@ -101,7 +101,7 @@ mod tests {
         assert!(said.contains("known schemes: file, holdfast"), "{said}");
     }
 
-    // P5
+    // guarantee: stores-from-uris
     #[test]
     fn registered_constructor_makes_the_stores_of_its_scheme() {
         let made = |path: &'static str| {

@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    // P2
+    // guarantee: store-operations
     #[tokio::test]
     async fn list_of_the_base_is_not_implemented() {
         let error = Bare.list(&Filter::default()).await.expect_err("it cannot list");

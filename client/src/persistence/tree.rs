@@ -195,7 +195,7 @@ mod tests {
         built.map(|built| (built, count))
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn children_are_made_once_and_before_their_parents() {
         let diamond = tree(&[(0, &[1, 2, 1]), (1, &[3]), (2, &[3]), (3, &[])]);
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(diamond.len(), 4);
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn circles_load_and_are_not_made_one_in_the_other() {
         let circle = tree(&[(0, &[1]), (1, &[2]), (2, &[1, 0])]);
@@ -215,7 +215,7 @@ mod tests {
         );
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn chain_of_100_000_needs_no_deep_stack() {
         let last = 99_999;

@@ -103,7 +103,7 @@ mod tests {
         (scheme.to_owned(), authority.to_owned(), path.to_owned())
     }
 
-    // P5
+    // guarantee: stores-from-uris
     #[test]
     fn uris_come_apart() {
         let cases = [

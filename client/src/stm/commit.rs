@@ -390,7 +390,7 @@ mod tests {
         plan.check().expect_err("it is too large").to_string()
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn too_large_a_commit_is_refused_before_it_is_sent() {
         let plan = (0..TRANSACTION_KEYS_MAX)

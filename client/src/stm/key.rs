@@ -381,7 +381,8 @@ mod tests {
         (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).unwrap()).collect()
     }
 
-    // T6: equal Python values, such as 1, 1.0 and True, must encode to the same bytes.
+    // Equal Python values, such as 1, 1.0 and True, must encode to the same bytes.
+    // guarantee: portable-keys
     #[test]
     fn every_spelling_has_the_bytes_of_the_vectors() {
         let entries = vectors("ordered");
@@ -409,7 +410,7 @@ mod tests {
         }
     }
 
-    // T6
+    // guarantee: portable-keys
     #[test]
     fn bytes_are_in_the_order_of_the_keys() {
         let keys: Vec<Vec<u8>> = vectors("ordered").iter().map(|e| bytes(&e["hex"])).collect();
@@ -424,7 +425,7 @@ mod tests {
         }
     }
 
-    // T6
+    // guarantee: portable-keys
     #[test]
     fn what_is_no_key_is_refused() {
         for entry in vectors("refused") {

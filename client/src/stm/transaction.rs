@@ -332,7 +332,7 @@ mod tests {
         run
     }
 
-    // T4
+    // guarantee: isolated-transactions
     #[test]
     fn what_was_read_is_compared_but_for_read_committed() {
         let compared = Plan::new().expect(&variable("x", 7)).expect(&variable("y", 0));
@@ -346,7 +346,7 @@ mod tests {
         assert_eq!(run(2).plan(Isolation::ReadCommitted, Writes::Changed), all);
     }
 
-    // T4
+    // guarantee: isolated-transactions
     #[test]
     fn what_has_not_changed_is_written_only_if_all_is() {
         let compared = Plan::new().expect(&variable("x", 7)).expect(&variable("y", 0));

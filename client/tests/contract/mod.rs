@@ -72,7 +72,7 @@ fn bodies(tree: &Tree) -> Vec<String> {
     tree.objects().map(|object| String::from_utf8(object.body.clone()).unwrap()).collect()
 }
 
-// P1 P2
+// guarantee: unique-object-ids, store-operations
 async fn comes_back(open: Open<'_>) {
     let store = open("comes back");
     let bytes: Vec<u8> = (0..=255).collect();
@@ -93,7 +93,7 @@ async fn comes_back(open: Open<'_>) {
     }
 }
 
-// P2
+// guarantee: store-operations
 async fn unknown_id(open: Open<'_>) {
     let store = open("unknown id");
     let error = store.load(Id::LOWEST).await.expect_err("there is nothing");
@@ -102,7 +102,7 @@ async fn unknown_id(open: Open<'_>) {
     assert!(said.contains(&Id::LOWEST.to_string()) && said.contains(&store.name()), "{said}");
 }
 
-// P1
+// guarantee: unique-object-ids
 async fn keeps_its_id(open: Open<'_>) {
     let store = open("keeps its id");
     let mut job = object("Job", "one");
@@ -119,7 +119,7 @@ async fn keeps_its_id(open: Open<'_>) {
     assert_eq!(store.list(&Filter::default()).await.unwrap(), [id]);
 }
 
-// P2
+// guarantee: store-operations
 async fn replace(open: Open<'_>) {
     let store = open("replace");
     let (first, second) = (object("Job", "first"), object("Job", "second"));
@@ -142,7 +142,7 @@ async fn replace(open: Open<'_>) {
     assert_eq!(store.load(id).await.unwrap().root().body, b"first");
 }
 
-// P1 P2
+// guarantee: unique-object-ids, store-operations
 async fn remove(open: Open<'_>) {
     let store = open("remove");
     store.remove(Id::LOWEST).await.unwrap();
@@ -160,7 +160,7 @@ async fn remove(open: Open<'_>) {
     assert_eq!(store.list(&Filter::default()).await.unwrap().len(), 5);
 }
 
-// P1
+// guarantee: unique-object-ids
 async fn unissued(open: Open<'_>) {
     let store = open("unissued");
     let job = object("Job", "body");
@@ -177,7 +177,7 @@ async fn unissued(open: Open<'_>) {
     assert_eq!(store.list(&Filter::default()).await.unwrap(), [job.id().unwrap()]);
 }
 
-// P3
+// guarantee: atomic-saves
 async fn children(open: Open<'_>) {
     let store = open("children");
     let shared = parent("shared", &[]);
@@ -201,7 +201,7 @@ async fn children(open: Open<'_>) {
     assert_eq!(store.load(ids[2]).await.unwrap().len(), 2);
 }
 
-// P2 P3
+// guarantee: store-operations, atomic-saves
 async fn missing_child(open: Open<'_>) {
     let store = open("missing child");
     let child = parent("child", &[]);
@@ -215,7 +215,7 @@ async fn missing_child(open: Open<'_>) {
     assert!(is_named, "{error:?}");
 }
 
-// P3
+// guarantee: atomic-saves
 async fn many(open: Open<'_>) {
     let store = open("many");
     let leaves: Vec<Arc<Object>> =
@@ -230,7 +230,7 @@ async fn many(open: Open<'_>) {
     assert_eq!(store.list(&of_class("Leaf")).await.unwrap(), expected, "in order");
 }
 
-// P3
+// guarantee: atomic-saves
 async fn deep(open: Open<'_>) {
     let store = open("deep");
     let mut chain = parent("0", &[]);
@@ -247,7 +247,7 @@ async fn deep(open: Open<'_>) {
     assert_eq!((tree.len(), *depth.unwrap()), (300, 299));
 }
 
-// P3
+// guarantee: atomic-saves
 async fn circle(open: Open<'_>) {
     let store = open("circle");
     let (here, there) = (Arc::new(Knot::default()), Arc::new(Knot::default()));
@@ -288,7 +288,7 @@ impl Persistable for Knot {
     }
 }
 
-// P2
+// guarantee: store-operations
 async fn lists(open: Open<'_>) {
     let store = open("lists");
     assert!(store.list(&Filter::default()).await.unwrap().is_empty());
@@ -336,7 +336,7 @@ async fn lists(open: Open<'_>) {
     );
 }
 
-// P3
+// guarantee: atomic-saves
 async fn sizes(open: Open<'_>) {
     const KIB: usize = 1 << 10;
     let store = open("sizes");
@@ -355,7 +355,7 @@ async fn sizes(open: Open<'_>) {
     assert!(all.iter().all(|big| tree.get(big.id().unwrap()).unwrap().body == big.body));
 }
 
-// P3 G9
+// guarantee: atomic-saves, bounded-resources
 async fn too_large(open: Open<'_>) {
     const MAX: usize = 64 << 20;
     let store = open("too large");
@@ -377,7 +377,7 @@ async fn too_large(open: Open<'_>) {
     assert_eq!((root.id(), leaf.id(), huge.id()), (None, None, None));
 }
 
-// P1 P4
+// guarantee: unique-object-ids, fork-safe-ids
 async fn together(open: Open<'_>) {
     let stores: Vec<Arc<dyn Store>> = (0..4).map(|_| open("together")).collect();
     let saver = |nth: usize| {
@@ -406,7 +406,8 @@ async fn together(open: Open<'_>) {
     assert_eq!(stores[1].list(&Filter::default()).await.unwrap().len(), saved.len());
 }
 
-// P3: a load during a save sees either the whole old tree or the whole new one.
+// A load during a save sees either the whole old tree or the whole new one.
+// guarantee: atomic-saves
 async fn whole(open: Open<'_>) {
     const ROUNDS: usize = 40;
     let (writer, reader) = (open("whole"), open("whole"));

@@ -1,5 +1,6 @@
 //! The outcomes of a commit: applied, busy, conflict or uncertain. Committing again resolves an uncertain commit, and
-//! applies it exactly once. // T2 T3 G5
+//! applies it exactly once.
+// guarantee: commit-outcomes, three-outcomes
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,8 @@ fn numbers(node: &Node) -> Vec<(u64, u64)> {
     node.seen("commit").iter().map(Seen::number).collect()
 }
 
-// T3: after a lost reply, the commit is resent with the same seq.
+// After a lost reply, the commit is resent with the same seq.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -56,7 +58,8 @@ async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     assert!(errors.iter().all(|e| matches!(e, Error::Unavailable { .. })), "{errors:?}");
 }
 
-// T3: `BusyRetry` is returned within the retry budget, and only for a commit that can never be applied.
+// `BusyRetry` is returned within the retry budget, and only for a commit that can never be applied.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -90,7 +93,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: a commit that may have been applied is reported as uncertain, and committing again resolves it.
+// A commit that may have been applied is reported as uncertain, and committing again resolves it.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -121,7 +125,8 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     Ok(())
 }
 
-// T3: if the copy is edited after an uncertain commit, that commit is resolved before the edits are committed.
+// If the copy is edited after an uncertain commit, that commit is resolved before the edits are committed.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -137,7 +142,8 @@ async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error
     Ok(())
 }
 
-// T3: committing again also resolves a commit whose future was dropped.
+// Committing again also resolves a commit whose future was dropped.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -154,7 +160,8 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: an attempt whose reply was lost may have been applied, so a later rejection must not result in `BusyRetry`.
+// An attempt whose reply was lost may have been applied, so a later rejection must not result in `BusyRetry`.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -166,8 +173,9 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: when a session expires, the cluster forgets whether the session's commits were applied. The client then rereads
+// When a session expires, the cluster forgets whether the session's commits were applied. The client then rereads
 // the variable: if it is unchanged, the commit was not applied.
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error> {
     for was_applied in [false, true] {
@@ -192,7 +200,7 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
     Ok(())
 }
 
-// T3
+// guarantee: commit-outcomes
 #[tokio::test]
 async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -209,7 +217,8 @@ async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
     Ok(())
 }
 
-// T4: resending the commit of a transaction with an unknown outcome reveals the outcome, and applies it only once.
+// Resending the commit of a transaction with an unknown outcome reveals the outcome, and applies it only once.
+// guarantee: isolated-transactions
 #[tokio::test]
 async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let node = Node::start(1).await;

@@ -9,7 +9,7 @@ use crate::fake::{
     Action, Gate, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
 };
 
-// G3
+// guarantee: any-node-serves
 #[tokio::test]
 async fn leader_hint_of_a_response_is_followed() -> Result<(), Error> {
     let (follower, leader) = (Node::start(1).await, Node::start(2).await);
@@ -24,7 +24,7 @@ async fn leader_hint_of_a_response_is_followed() -> Result<(), Error> {
     Ok(())
 }
 
-// G3
+// guarantee: any-node-serves
 #[tokio::test]
 async fn leader_hint_of_an_error_is_followed_within_the_call() -> Result<(), Error> {
     let (follower, leader) = (Node::start(1).await, Node::start(2).await);
@@ -54,7 +54,8 @@ async fn hint_of_an_older_term_is_passed_over() -> Result<(), Error> {
     Ok(())
 }
 
-// G5: a request to an unreachable node counts as never sent.
+// A request to an unreachable node counts as never sent.
+// guarantee: three-outcomes
 #[tokio::test]
 async fn unreachable_node_costs_no_attempt() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -66,7 +67,7 @@ async fn unreachable_node_costs_no_attempt() -> Result<(), Error> {
     Ok(())
 }
 
-// G5
+// guarantee: three-outcomes
 #[tokio::test]
 async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> {
     let (hung, sound) = (Node::start(1).await, Node::start(2).await);
@@ -83,7 +84,8 @@ async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> 
     Ok(())
 }
 
-// G3: a node without a leader keeps the call waiting. The client must not treat that delay as a failure.
+// A node without a leader keeps the call waiting. The client must not treat that delay as a failure.
+// guarantee: any-node-serves
 #[tokio::test]
 async fn held_call_takes_the_first_answer() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
@@ -136,7 +138,7 @@ async fn unavailable_names_endpoints_and_reasons() {
     assert!(!error.has_answer());
 }
 
-// G11
+// guarantee: checked-input
 #[tokio::test]
 async fn hopeless_endpoints_fail_at_once() {
     let client = client_of(vec!["localhost".to_owned(), "a b:1".to_owned()]);

@@ -22,7 +22,7 @@ async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
     }
 }
 
-// M5
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -43,7 +43,8 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     Ok(())
 }
 
-// M5: the holder starts the TTL before sending its request, so the lease ends at the holder first, then at the cluster.
+// The holder starts the TTL before sending its request, so the lease ends at the holder first, then at the cluster.
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -60,7 +61,7 @@ async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     Ok(())
 }
 
-// M5
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn renewals_keep_a_lease_alive() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -78,7 +79,7 @@ async fn renewals_keep_a_lease_alive() -> Result<(), Error> {
     Ok(())
 }
 
-// M5
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -102,7 +103,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     Ok(())
 }
 
-// M3, M5
+// guarantee: one-lease-per-master, holder-knows-first
 #[tokio::test]
 async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -115,7 +116,8 @@ async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error>
     Ok(())
 }
 
-// M5: the lease survives a leader election that happens during a renewal.
+// The lease survives a leader election that happens during a renewal.
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn renewal_survives_a_broken_connection_and_an_election() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
@@ -135,7 +137,7 @@ async fn renewal_survives_a_broken_connection_and_an_election() -> Result<(), Er
     Ok(())
 }
 
-// M5
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -180,7 +182,7 @@ async fn dropped_holder_renews_no_more() -> Result<(), Error> {
     Ok(())
 }
 
-// M3
+// guarantee: one-lease-per-master
 #[tokio::test]
 async fn holder_keeps_the_secret_file_locked() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;
@@ -199,7 +201,7 @@ async fn holder_keeps_the_secret_file_locked() -> Result<(), Box<dyn std::error:
     Ok(())
 }
 
-// M3
+// guarantee: one-lease-per-master
 #[tokio::test]
 async fn other_instance_is_named() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -215,7 +217,8 @@ async fn other_instance_is_named() -> Result<(), Error> {
     Ok(())
 }
 
-// L6: in a past bug, the loss of a lease was reported only if the program checked the lease.
+// In a past bug, the loss of a lease was reported only if the program checked the lease.
+// guarantee: lost-locks-are-reported
 #[tokio::test]
 async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Error> {
     tracing::subscriber::set_global_default(Warnings).expect("no other test sets one");

@@ -1,4 +1,5 @@
-//! Tests how the client handles a broken stream during a listing of a cluster store's objects. // P2 P6
+//! Tests how the client handles a broken stream during a listing of a cluster store's objects.
+// guarantee: store-operations, unavailable-is-not-missing
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ async fn drain(store: &ClusterStore) -> (Vec<u64>, Option<Error>) {
     (ids, error)
 }
 
-// P6
+// guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_breaks_before_its_first_record_is_begun_anew() {
     let (node, store) = cluster().await;
@@ -62,7 +63,8 @@ async fn listing_that_breaks_before_its_first_record_is_begun_anew() {
     assert_eq!(listed_after(&node), [0; 2 * 3]);
 }
 
-// P2 P6: a listing can resume on any node, because all nodes have the same objects at a given revision.
+// A listing can resume on any node, because all nodes have the same objects at a given revision.
+// guarantee: store-operations, unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_its_revision() {
     let (node, store) = cluster().await;
@@ -74,7 +76,8 @@ async fn listing_goes_on_at_its_revision() {
     assert_eq!(listed_after(&node), [0, all[999], all[999], all[1999]]);
 }
 
-// P2: a listing never mixes two revisions.
+// A listing never mixes two revisions.
+// guarantee: store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_whose_revision_is_gone_says_so_and_ends() {
     let (node, store) = cluster().await;
@@ -103,7 +106,8 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
     assert_eq!(listed.len(), COUNT + 1);
 }
 
-// P6: a broken listing keeps trying to resume until its timeout, and the error reports how long it waited.
+// A broken listing keeps trying to resume until its timeout, and the error reports how long it waited.
+// guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_goes_on_nowhere_was_waited_for() {
     const WAIT: Duration = Duration::from_secs(1);

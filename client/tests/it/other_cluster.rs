@@ -1,4 +1,5 @@
-//! A client sends its cluster's id with its calls, and switches clusters if that cluster is replaced. // G4, G5
+//! A client sends its cluster's id with its calls, and switches clusters if that cluster is replaced.
+// guarantee: exactly-once, three-outcomes
 
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ async fn write_without_numbers_goes_on_in_the_new_cluster() -> Result<(), Error>
     Ok(())
 }
 
-// N6
+// guarantee: safe-restore
 #[tokio::test]
 async fn client_never_goes_to_the_cluster_that_its_own_was_recovered_from() -> Result<(), Error> {
     let node = Node::start(1).await;

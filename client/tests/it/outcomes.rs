@@ -10,7 +10,7 @@ use crate::fake::{
     in_time,
 };
 
-// G5
+// guarantee: three-outcomes
 #[tokio::test]
 async fn silence_until_the_deadline_is_unknown() {
     let node = Node::start(1).await;
@@ -22,7 +22,8 @@ async fn silence_until_the_deadline_is_unknown() {
     assert!(error.to_string().contains(&format!("{}: no answer", node.address)), "{error}");
 }
 
-// G5: if an endpoint answers and then goes silent, the error keeps that answer, which may explain the failure.
+// If an endpoint answers and then goes silent, the error keeps that answer, which may explain the failure.
+// guarantee: three-outcomes
 #[tokio::test]
 async fn silence_does_not_hide_what_was_said_before() {
     let node = Node::start(1).await;
@@ -34,7 +35,7 @@ async fn silence_does_not_hide_what_was_said_before() {
     assert!(error.has_answer());
 }
 
-// G5
+// guarantee: three-outcomes
 #[tokio::test]
 async fn definite_answers_until_the_deadline_are_not_applied() {
     let node = Node::start(1).await;
@@ -51,7 +52,8 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|attempt| attempt.is_resent()));
 }
 
-// G5: the client does not resend just before the deadline, because a rejection of that resend would arrive too late.
+// The client does not resend just before the deadline, because a rejection of that resend would arrive too late.
+// guarantee: three-outcomes
 #[tokio::test]
 async fn late_no_is_not_followed_by_another_attempt() {
     let (node, gate) = (Node::start(1).await, Gate::default());
@@ -67,7 +69,8 @@ async fn late_no_is_not_followed_by_another_attempt() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: a gRPC error that does not come from Holdfast never proves that a write was not applied, whatever its code.
+// A gRPC error that does not come from Holdfast never proves that a write was not applied, whatever its code.
+// guarantee: three-outcomes
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {
     for code in [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal] {
@@ -79,7 +82,7 @@ async fn foreign_status_is_not_a_definite_answer() {
     }
 }
 
-// G5
+// guarantee: three-outcomes
 #[tokio::test]
 async fn unreachable_cluster_is_not_applied() {
     let client = client_of(vec![closed_address()]).with_timeout(SHORT);
@@ -104,7 +107,8 @@ async fn refusal_says_why() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: when one attempt is refused, the client waits for the other attempts in flight, as one may have been applied.
+// When one attempt is refused, the client waits for the other attempts in flight, as one may have been applied.
+// guarantee: three-outcomes
 #[tokio::test]
 async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -134,8 +138,9 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: a node may answer a write's first attempt without recording the write in the session. The cluster could then
+// A node may answer a write's first attempt without recording the write in the session. The cluster could then
 // execute a second attempt as well. So while a second attempt is in flight, the first answer is not final.
+// guarantee: exactly-once, first-writer-wins
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -153,7 +158,7 @@ async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(
     Ok(())
 }
 
-// G4, G5
+// guarantee: exactly-once, three-outcomes
 #[tokio::test]
 async fn answer_to_the_first_attempt_alone_leaves_the_outcome_open() {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
@@ -168,7 +173,7 @@ async fn answer_to_the_first_attempt_alone_leaves_the_outcome_open() {
     assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
 }
 
-// G4
+// guarantee: exactly-once
 #[tokio::test]
 async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Error> {
     let node = Node::start(1).await;

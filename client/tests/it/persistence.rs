@@ -23,7 +23,7 @@ async fn files_keep_the_contract() -> TestResult {
     Ok(())
 }
 
-// P5
+// guarantee: stores-from-uris
 #[tokio::test]
 async fn nothing_is_made_before_the_first_save() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -37,7 +37,7 @@ async fn nothing_is_made_before_the_first_save() -> TestResult {
     Ok(())
 }
 
-// P2 G11
+// guarantee: store-operations, checked-input
 #[tokio::test]
 async fn damaged_file_is_no_load_error_and_names_itself() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -61,7 +61,8 @@ async fn damaged_file_is_no_load_error_and_names_itself() -> TestResult {
     Ok(())
 }
 
-// P3: a save that is cancelled midway stores either the whole tree or nothing.
+// A save that is cancelled midway stores either the whole tree or nothing.
+// guarantee: atomic-saves
 #[tokio::test]
 async fn dropped_save_leaves_no_part() -> TestResult {
     let dir = tempfile::tempdir()?;

@@ -1,4 +1,5 @@
-//! Small calls share a stream if the node supports it. // G5
+//! Small calls share a stream if the node supports it.
+// guarantee: three-outcomes
 
 use holdfast_client::Error;
 use holdfast_proto::v1;

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use crate::fake::{Action, Gate, Node, Seen, client, in_time};
 
-// G4
+// guarantee: exactly-once
 #[tokio::test]
 async fn clones_share_one_session() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -27,7 +27,7 @@ async fn clones_share_one_session() -> Result<(), Error> {
     Ok(())
 }
 
-// G4
+// guarantee: exactly-once
 #[tokio::test]
 async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -53,7 +53,8 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     Ok(())
 }
 
-// G4: a call's deadline is at most half the session's idle timeout, so the session cannot expire during the call.
+// A call's deadline is at most half the session's idle timeout, so the session cannot expire during the call.
+// guarantee: exactly-once
 #[tokio::test]
 async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -66,7 +67,7 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     Ok(())
 }
 
-// G4
+// guarantee: exactly-once
 #[tokio::test]
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -95,7 +96,8 @@ async fn close_ends_the_session_and_the_next_write_opens_another() -> Result<(),
     Ok(())
 }
 
-// S3: each successful `update` (a compare-and-set loop) changes the value exactly once.
+// Each successful `update` (a compare-and-set loop) changes the value exactly once.
+// guarantee: first-writer-wins
 #[tokio::test]
 async fn update_counts_every_call_once() -> Result<(), Error> {
     let node = Node::start(1).await;

@@ -1,4 +1,5 @@
-//! Tests `ClusterStore` against nodes that drop connections, lose uploads or refuse calls. // P1 P2 P3 P6
+//! Tests `ClusterStore` against nodes that drop connections, lose uploads or refuse calls.
+// guarantee: atomic-saves, unavailable-is-not-missing
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,8 @@ async fn client_of_a_cluster_keeps_the_contract() {
     contract::all(&open).await;
 }
 
-// P3: only unacknowledged pieces are sent again.
+// Only unacknowledged pieces are sent again.
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_upload_goes_on_behind_what_was_answered() {
     let (node, store) = cluster().await;
@@ -86,7 +88,7 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
     }
 }
 
-// P3
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn lapsed_upload_is_begun_anew() {
     let (node, store) = cluster().await;
@@ -114,7 +116,7 @@ async fn lapsed_upload_is_begun_anew() {
     comes_back(&store, &object).await;
 }
 
-// P3 G9
+// guarantee: atomic-saves, bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_upload_is_abandoned() {
     let (node, store) = cluster().await;
@@ -125,7 +127,7 @@ async fn refused_upload_is_abandoned() {
     assert!(store.list(&Filter::default()).await.expect("it lists").is_empty());
 }
 
-// P2 P6
+// guarantee: store-operations, unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_load_is_begun_anew() {
     let (node, store) = cluster().await;
@@ -136,7 +138,8 @@ async fn broken_load_is_begun_anew() {
     assert_eq!(node.seen("load_objects").len(), 4);
 }
 
-// P3: if the objects keep changing during a load, the load fails instead of mixing old and new versions.
+// If the objects keep changing during a load, the load fails instead of mixing old and new versions.
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn load_under_which_all_changes_is_given_up() {
     let (node, store) = cluster().await;
@@ -151,7 +154,7 @@ async fn load_under_which_all_changes_is_given_up() {
     assert_eq!(store.load_alone(id).await.expect("it loads").body, b"root");
 }
 
-// P6 G5
+// guarantee: unavailable-is-not-missing, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_there_is_no_load_error() {
     let store = store(&closed_address(), Duration::from_millis(200));
@@ -166,7 +169,8 @@ async fn nobody_there_is_no_load_error() {
     assert_eq!(object.id(), None, "there was nobody to give it one");
 }
 
-// P6: an upload fails when it makes no progress, not when it merely takes long.
+// An upload fails when it makes no progress, not when it merely takes long.
+// guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_that_goes_nowhere_is_given_up() {
     let node = Node::start(1).await;
@@ -179,7 +183,8 @@ async fn upload_that_goes_nowhere_is_given_up() {
     assert!(error.to_string().contains(&node.address), "{error}");
 }
 
-// G5: a save that fails to get ids has sent no object. It counts as not applied, even if ids may have been reserved.
+// A save that fails to get ids has sent no object. It counts as not applied, even if ids may have been reserved.
+// guarantee: three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
     let node = Node::start(1).await;

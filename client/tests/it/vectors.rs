@@ -1,4 +1,5 @@
-//! Runs the scripts in `proto/vectors/outcomes.json`. The Python client runs the same scripts. // G4, G5
+//! Runs the scripts in `proto/vectors/outcomes.json`. The Python client runs the same scripts.
+// guarantee: exactly-once, three-outcomes
 
 use std::collections::BTreeMap;
 

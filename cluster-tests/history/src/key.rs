@@ -1,4 +1,4 @@
-//! A model of how one key behaves when calls run one at a time (S2–S4).
+//! A model of how one key behaves when calls run one at a time.
 //!
 //! # The model
 //! A key is either absent or has a value. The model also records which call wrote the value, and at which revision.
@@ -163,7 +163,7 @@ impl Key {
         }
     }
 
-    /// Returns the unchanged state if a race could explain why this `Set` was rejected (S3). If another session wrote
+    /// Returns the unchanged state if a race could explain why this `Set` was rejected. If another session wrote
     /// the current value, that write must not have been acknowledged before the `Set` began. If the same session wrote
     /// the current value, some write of another session must overlap the `Set` in time.
     fn lost_race(&self, call: &Call, raced: bool) -> Option<&Key> {

@@ -13,7 +13,7 @@
 //!
 //! # Where things are
 //! - `call`: the recorded reads and writes of object state.
-//! - `key`: a model of how one key must behave (S1–S4).
+//! - `key`: a model of how one key must behave.
 //! - `linear`: the search for a valid order of the calls on a key.
 //! - `revisions`: checks that later calls never see lower revisions.
 //! - `tenures`: leases, claims and fences.

@@ -1,4 +1,4 @@
-//! Checks the ids of names that are removed and used again (S9).
+//! Checks the ids of names that are removed and used again.
 //!
 //! # The model
 //! An id exists from the first lookup of its name until its removal, and never again. The next lookup of that name

@@ -1,4 +1,4 @@
-//! Checks revisions against real time, across all keys (G6).
+//! Checks revisions against real time, across all keys.
 //!
 //! An answer describes the state at its revision. That revision must be at least as high as every revision seen before
 //! the call began. A change's revision must be strictly higher.
@@ -137,7 +137,6 @@ mod tests {
         check_revisions(calls).err().and_then(|error| error.rule())
     }
 
-    // G6
     #[test]
     fn revisions_that_rise_with_time_pass() {
         let calls = [
@@ -152,7 +151,6 @@ mod tests {
         assert_eq!(check_revisions(&calls), Ok(()));
     }
 
-    // G6 G2
     #[test]
     fn revision_from_before_the_call_is_caught() {
         assert_eq!(
@@ -169,9 +167,7 @@ mod tests {
         assert_eq!(rule(&[read, set("b", (11, 20), 5, 5)]), Some(Rule::RealTime));
     }
 
-    /// Regression test from a seven-minute run. The last `Set` wrote the value that the key already had, and the check
-    /// mistook that `Set` for the call that changed the key.
-    // G6 S3
+    /// The last `Set` writes the value that the key already has, so it is not the call that changed the key.
     #[test]
     fn set_that_changed_nothing_has_the_revision_of_the_change() {
         let read = found("b", (11, 20), 3, 5);

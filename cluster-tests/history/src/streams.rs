@@ -1,4 +1,4 @@
-//! Checks watches: every change arrives once and in order, with none missing or invented (W1).
+//! Checks watches: every change arrives once and in order, with none missing or invented.
 //!
 //! # The model
 //! A *stream* is what one watcher received, across any number of connections. Each stream also states the range of
@@ -292,7 +292,6 @@ mod tests {
         check_streams(calls, streams).err().and_then(|error| error.rule())
     }
 
-    // W1
     #[test]
     fn streams_that_tell_all_pass() {
         let late = Stream { after: 7, ..stream(2, &events()[2..]) };
@@ -301,7 +300,6 @@ mod tests {
         assert_eq!(check_streams(&calls(), &[stream(1, &events()[..3])]), Ok(()));
     }
 
-    // W1
     #[test]
     fn change_out_of_order_or_twice_is_caught() {
         let swapped = [event(7, "b"), event(5, "a"), deleted(8)];
@@ -312,7 +310,6 @@ mod tests {
         assert_eq!(rule(&calls(), &[outside]), Some(Rule::InOrder));
     }
 
-    // W1
     #[test]
     fn missing_change_is_caught() {
         let missing = [event(5, "a"), deleted(8)];
@@ -324,7 +321,6 @@ mod tests {
         assert_eq!(rule(&calls(), &[stream(1, &undeleted)]), Some(Rule::Complete));
     }
 
-    // W1
     #[test]
     fn change_that_nobody_made_is_caught() {
         let mut events = events();
@@ -345,7 +341,7 @@ mod tests {
         assert_eq!(rule(&refused, &[stream(1, &[event(5, "a")])]), Some(Rule::True));
     }
 
-    // W2: a watcher skips revisions that the cluster has compacted. With such a gap, the check returns `Undecided`.
+    // A watcher skips revisions that the cluster has compacted. With such a gap, the check returns `Undecided`.
     #[test]
     fn revisions_that_nobody_watched_leave_it_undecided() {
         let begin = Stream { through: 6, ..stream(1, &events()[..1]) };
@@ -357,7 +353,6 @@ mod tests {
         assert!(error.to_string().contains("revisions 7 to 7"), "{error}");
     }
 
-    // G2
     #[test]
     fn read_of_what_was_over_at_its_revision_is_caught() {
         let mut calls = calls();

@@ -1,9 +1,9 @@
-//! Checks leases and fences: which client believed that it owned which change source, and when (C4, C5, M5, S8).
+//! Checks leases and fences: which client believed that it owned which change source, and when.
 //!
 //! # The model
 //! A *tenure* is the period in which a client believes that it owns a change source. It starts when the client receives
 //! the grant. It ends just before the client sends the release, or when the lease expires by the client's clock, which
-//! includes a safety margin (M5). The cluster is correct if this belief is never wrong: tenures of one change source do
+//! includes a safety margin. The cluster is correct if this belief is never wrong: tenures of one change source do
 //! not overlap, and no client sees another owner during a tenure.
 
 use std::collections::BTreeMap;
@@ -162,7 +162,6 @@ mod tests {
         result.err().and_then(|error| error.rule())
     }
 
-    // C4 C5
     #[test]
     fn owners_one_after_the_other_pass() {
         let others = Tenure { source: 2, ..tenure(3, 9, 120, 500) };
@@ -171,7 +170,6 @@ mod tests {
         assert_eq!(check_tenures(&tenures), Ok(()));
     }
 
-    // C4 M5
     #[test]
     fn two_owners_at_a_time_are_caught() {
         let tenures = [tenure(1, 10, 100, 200), tenure(2, 20, 199, 300)];
@@ -184,7 +182,6 @@ mod tests {
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::Exclusive));
     }
 
-    // C5
     #[test]
     fn token_that_falls_or_comes_again_is_caught() {
         let tenures = [tenure(1, 20, 100, 200), tenure(2, 10, 300, 400)];
@@ -200,7 +197,6 @@ mod tests {
         Sighting { source: 1, token, revision: None, since_us, by_us }
     }
 
-    // M5
     #[test]
     fn news_after_the_end_passes_and_during_the_tenure_is_caught() {
         let tenures = [tenure(1, 10, 100, 200)];
@@ -220,7 +216,6 @@ mod tests {
         assert_eq!(see(sighting(Some(9), 100, 120)), None);
     }
 
-    // S8
     #[test]
     fn write_under_an_old_fence_is_caught() {
         let tenures = [tenure(1, 10, 100, 200), tenure(2, 20, 250, 300)];

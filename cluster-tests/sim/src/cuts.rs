@@ -1,4 +1,4 @@
-//! Cuts that last, and leave a majority of the voters connected (N17).
+//! Cuts that last, and leave a majority of the voters connected.
 //!
 //! The nemesis ends each fault within seconds, which hides a cluster that only waits for the repair. These cuts stay
 //! for twice the time that the cluster may need, while a client writes at every node.

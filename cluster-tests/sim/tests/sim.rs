@@ -114,26 +114,28 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
     );
 }
 
-// G1 G2 G4 G5 G8 S3 S4 S5 S8 S9 M3 M4 M5 C4 C5 C6 C7 L1 L2 L4 P1 P2 P3 T1 T2 W1 N5
+// guarantee: linearizable-reads, replicas-agree
 #[test]
 fn nothing_is_violated_in_any_seed() {
     let seeds = wanted_seeds().unwrap_or(0..seed_count());
     nothing_is_violated("simulation", seeds);
 }
 
-// G1 G8 N5, with nodes that restart at other addresses, or with empty or older disks.
+// Nodes restart at other addresses, or with empty or older disks.
+// guarantee: durable-writes, cluster-identity
 #[test]
 fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
 }
 
-// N17, with one-way cuts, and with cuts during elections and changes of the members.
+// Includes one-way cuts, and cuts during elections and changes of the members.
+// guarantee: connected-majority-serves
 #[test]
 fn nothing_is_violated_where_cuts_last() {
     nothing_is_violated("simulation: lasting cuts", CUT..CUT + scale(1000, 10));
 }
 
-// N17
+// guarantee: connected-majority-serves
 #[test]
 fn a_connected_majority_serves_in_every_pattern_of_cuts() {
     let all = [3, 4, 5].map(Pattern::all);
@@ -161,7 +163,8 @@ fn a_connected_majority_serves_in_every_pattern_of_cuts() {
     report("simulation: patterns of cuts", format!("{} patterns in {runs} runs", patterns.len()));
 }
 
-// N17. With these seeds, a sync in the connected majority outlasts its disk's fault by 5 s and by 16 s.
+// With these seeds, a sync in the connected majority outlasts its disk's fault by 5 s and by 16 s.
+// guarantee: connected-majority-serves
 #[test]
 fn majority_serves_once_its_disks_have_recovered() {
     [CUT + 347, CUT + 482].into_iter().for_each(passes);
@@ -173,7 +176,8 @@ fn next_disk_is_lost_only_after_a_replacement() {
     [MOVING + 6, MOVING + 24].into_iter().for_each(passes);
 }
 
-// N8. With this seed, nodes still have old addresses of each other when the faults end, and search for seconds.
+// With this seed, nodes still have old addresses of each other when the faults end, and search for seconds.
+// guarantee: cluster-identity
 #[test]
 fn nodes_with_old_addresses_find_each_other() {
     passes(MOVING + 5005);

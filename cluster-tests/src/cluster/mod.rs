@@ -511,7 +511,7 @@ impl Cluster {
         let ended = std::process::Command::new(program).env_clear().args(args).output()?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if said.contains("unrecognized subcommand") {
-            // The program is the old build of commit ea948bb, which uses `serve --form` instead of the command `form`.
+            // The program is release 0.1.0, which uses `serve --form` instead of the command `form`.
             let mut args = serve_args(&node, &self.options);
             args.push("--form".to_owned());
             node.lock().set_args(args);

@@ -338,7 +338,7 @@ mod tests {
         }
     }
 
-    // T2
+    // guarantee: atomic-commits
     #[test]
     fn a_commit_relies_on_what_it_compares_and_touches_what_it_writes() {
         let key = |text: &str| Bytes::from(text.as_bytes());

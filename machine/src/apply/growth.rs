@@ -96,7 +96,7 @@ mod tests {
         full().growth(&Request { origin: None, command })
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn values_grow_by_what_they_are_longer() {
         assert_eq!(growth(set("present", 99)), 0);
@@ -105,7 +105,7 @@ mod tests {
         assert!(growth(set("absent", 100)) > 100 + "default".len() as u64);
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn what_is_new_grows_and_what_is_known_does_not() {
         for (new, known) in [
@@ -118,8 +118,8 @@ mod tests {
         }
     }
 
-    /// Regression test: an unlimited number of lock leases could be admitted after the quota was full.
-    // G9 L1
+    /// Lock leases are not admitted without limit once the quota is full.
+    // guarantee: bounded-resources, lock-slots
     #[test]
     fn leases_of_locks_grow() {
         let (namespace, ttl_ms, grace_ms) = (NAMESPACE.to_owned(), 1000, 0);
@@ -127,7 +127,7 @@ mod tests {
         assert!(growth(Command::Locks(open)) > 64);
     }
 
-    // G9 S5
+    // guarantee: bounded-resources, compute-once
     #[test]
     fn asking_to_create_grows_as_creating_does() {
         let ask = |name: &str| {
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(growth(ask("present")), 0);
     }
 
-    // G9 S7
+    // guarantee: bounded-resources, lossless-export
     #[test]
     fn an_import_grows_by_all_its_rows() {
         use import::Row;
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn objects_and_what_is_staged_grow_by_their_bodies_and_rows() {
         use objects::{Body, Record, Small, Staged};
@@ -223,7 +223,7 @@ mod tests {
         );
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_transaction_grows_by_what_is_new_and_what_gets_longer() {
         let put = |key: &str, bytes: usize| stm::Write::Put {
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(state.growth(&commit(vec![put("b", 50)])), 0, "what stays as long");
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn joining_a_group_grows_and_leaving_it_does_not() {
         let set = |group: Option<&str>| {
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(growth(set(None)), 0);
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn what_keeps_masters_alive_or_removes_does_not_grow() {
         let namespace = || NAMESPACE.to_owned();

@@ -200,7 +200,7 @@ mod tests {
         Row::Item { object: 1, name: "k".to_owned(), value: vec![0; len].into() }
     }
 
-    // S7 G9
+    // guarantee: lossless-export, bounded-resources
     #[test]
     fn at_most_1_000_rows() {
         let rows = |count| command(vec![item(0); count]).validate();
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(rows(1001), Err(refused(1001)));
     }
 
-    // S7 G9
+    // guarantee: lossless-export, bounded-resources
     #[test]
     fn at_most_2_mib_of_names_and_values() {
         let max = 2 << 20;
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(of((2 << 20) + 1).validate(), Err(refused));
     }
 
-    // S7 G4
+    // guarantee: lossless-export, exactly-once
     #[test]
     fn a_conflict_of_the_longest_names_is_a_short_outcome() {
         let long = || "\u{1f600}".repeat(256);

@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn values_coordinate_by_the_class_of_their_object() {
         let mut site = Site::new();
@@ -316,7 +316,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_namespace_beyond_its_share_takes_only_that_share_of_the_reserve() {
         let (mut site, purpose) = (Site::new(), Purpose::Coordination);
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(small.all, purpose.share_bytes() + small.own);
     }
 
-    // G9 L1
+    // guarantee: bounded-resources, lock-slots
     #[test]
     fn a_lock_counts_with_its_lease_until_that_ends() {
         let mut site = Site::new();

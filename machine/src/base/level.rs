@@ -12,7 +12,7 @@
 //!
 //! | level | what it adds |
 //! |---|---|
-//! | 1 | everything in commit ea948bb |
+//! | 1 | everything in release 0.1.0 |
 //! | 2 | session ids that no other cluster has ([`sessions`](crate::sessions)), and [`Edit`](crate::Edit) |
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |

@@ -9,7 +9,7 @@ use holdfast_machine::{
 
 pub(crate) type Frozen = Vec<(Command, &'static str)>;
 
-/// The commands of commit ea948bb, followed by later additions.
+/// The commands of release 0.1.0, followed by later additions.
 pub(crate) fn all() -> Frozen {
     [
         sessions(),

@@ -1,4 +1,4 @@
-//! Tests that below feature level 4, locks produce the same replies, revisions and rows as in commit 1cde42b. Otherwise
+//! Tests that below feature level 4, locks produce the same replies, revisions and rows as in release 0.2.0. Otherwise
 //! the digests would differ in a cluster that runs both releases.
 
 use holdfast_machine::locks::{self, Slots};
@@ -8,13 +8,13 @@ use holdfast_machine::{
 
 use crate::replay::random::Random;
 
-/// The hash that this test computes when it runs against the state machine of commit 1cde42b.
+/// The hash that this test computes when it runs against the state machine of release 0.2.0.
 const FROZEN: &str = "311fd96f502faa3edc7bda9a9d1ec6f23249f6609117fc4ff2350ab893c7f48a";
 
 const HISTORIES: u64 = 40;
 const ENTRIES: u64 = 60;
 
-// L1 L2
+// guarantee: lock-slots, fenced-locks
 #[test]
 fn locks_below_level_4_behave_as_released() {
     let mut hasher = blake3::Hasher::new();

@@ -7,7 +7,7 @@ use holdfast_machine::{
 
 pub(crate) type Frozen = Vec<(Reply, &'static str)>;
 
-/// The replies of commit ea948bb, followed by later additions.
+/// The replies of release 0.1.0, followed by later additions.
 pub(crate) fn all() -> Frozen {
     [
         sessions(),

@@ -130,8 +130,9 @@ impl Model {
         }
     }
 
-    /// L4: checks that the holders' total weight fits the capacity, and that the first waiter would not fit. Also
+    /// Checks that the holders' total weight fits the capacity, and that the first waiter would not fit. Also
     /// checks that each holder and waiter has the weight that it requested.
+    // guarantee: lock-capacity
     fn check_weights(&self, id: &Lock, lock: &locks::Held) {
         let units = |lease: u64| self.units[&(id.clone(), lease)];
         let holders = lock.holders.iter().map(|holder| (holder.lease, &holder.party));
@@ -149,7 +150,8 @@ impl Model {
         assert!(first.is_none_or(|first| used + weight(first.lease) > capacity), "{lock:?}");
     }
 
-    /// L1, L4: no waiter was granted the lock ahead of an earlier waiter that is still waiting.
+    /// No waiter was granted the lock ahead of an earlier waiter that is still waiting.
+    // guarantee: lock-slots, lock-capacity
     fn check_order(&self, id: &Lock, lock: &locks::Held) {
         let before = self.queues.get(id).into_iter().flatten();
         let stayed = before.filter(|lease| !self.moved.contains(lease));
@@ -159,7 +161,8 @@ impl Model {
         assert!(!behind.any(holds), "{lock:?} after {:?}", self.queues.get(id));
     }
 
-    /// L2: checks that the write's token belongs to a grant that has not ended.
+    /// Checks that the write's token belongs to a grant that has not ended.
+    // guarantee: fenced-locks
     pub(crate) fn check_fenced(&self, command: &fenced::Command) {
         let namespace = match &command.write {
             fenced::Write::State(
@@ -173,7 +176,8 @@ impl Model {
         assert!(!self.ended.contains(&grant), "{command:?} was carried out");
     }
 
-    /// L1, L2: checks that no lock has more holders than slots, no ended grant is held again, and tokens increase.
+    /// Checks that no lock has more holders than slots, no ended grant is held again, and tokens increase.
+    // guarantee: lock-slots, fenced-locks
     pub(crate) fn check_state(&mut self, state: &State, is_live: impl Fn(u64) -> bool) {
         let (mut held, mut queues) = (BTreeMap::new(), BTreeMap::new());
         for namespace in ["default", "other"] {

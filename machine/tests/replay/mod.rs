@@ -181,7 +181,8 @@ impl History {
     }
 }
 
-/// G9: checks that a request added no more client data than `State::growth` estimated for the quota check.
+/// Checks that a request added no more client data than `State::growth` estimated for the quota check.
+// guarantee: bounded-resources
 fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let old: BTreeMap<&Bytes, &Bytes> = before.rows().collect();
     let mut new: BTreeMap<&Bytes, usize> = BTreeMap::new();

@@ -89,8 +89,9 @@ impl Model {
         self.variables.check_state(state);
     }
 
-    /// M3, M6: checks lease commands. A renewal restarts the ttl or the grace period. A command to shrink a lease must
+    /// Checks lease commands. A renewal restarts the ttl or the grace period. A command to shrink a lease must
     /// name the last renewal. It caps the lease's remaining time at the grace period, and never extends the lease.
+    // guarantee: one-lease-per-master, lease-grace
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
         if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
@@ -133,7 +134,8 @@ impl Model {
         }
     }
 
-    /// M4: a lease's remaining time is consistent with its renewals, the clock and any broken connections.
+    /// A lease's remaining time is consistent with its renewals, the clock and any broken connections.
+    // guarantee: expiry-is-final
     fn check_deadlines(&self, state: &State) {
         for namespace in NAMESPACES {
             for master in masters::list(state, namespace).expect("no fault") {
@@ -144,7 +146,8 @@ impl Model {
         }
     }
 
-    /// G4: returns whether this is the request's first execution. Asserts that a retry gets the original answer.
+    /// Returns whether this is the request's first execution. Asserts that a retry gets the original answer.
+    // guarantee: exactly-once
     fn is_first_outcome(&mut self, request: &Request, response: &Response) -> bool {
         match (&request.origin, &response.outcome) {
             (None, _) => true,
@@ -234,7 +237,8 @@ impl Model {
         }
     }
 
-    /// S7: every imported row exists under its own id.
+    /// Every imported row exists under its own id.
+    // guarantee: lossless-export
     fn check_import(&mut self, command: &import::Command, write: (u64, u64)) {
         let namespace = &command.namespace;
         for row in &command.rows {
@@ -262,7 +266,8 @@ impl Model {
         }
     }
 
-    /// S1, M1, C1: the same name always has the same id, and no two names in a namespace share an id.
+    /// The same name always has the same id, and no two names in a namespace share an id.
+    // guarantee: stable-ids
     fn check_id(&mut self, name: String, id: i64) {
         let kind = name.split('/').next().expect("a kind and a namespace").to_owned();
         for (other, other_id) in &self.ids {
@@ -273,7 +278,8 @@ impl Model {
         self.ids.insert(name, id);
     }
 
-    /// S3, S4: a write's reply matches both the actual and the expected effect of the write.
+    /// A write's reply matches both the actual and the expected effect of the write.
+    // guarantee: first-writer-wins, create-once
     fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
         match (command, reply) {
             (
@@ -311,7 +317,10 @@ impl Model {
                 let item = (namespace.clone(), *object, name.clone());
                 assert_eq!(*created, !self.items.contains_key(&item), "{item:?}");
                 if *created {
-                    assert!(token.is_none_or(|token| self.creator(&item) == Some(token)), "S5");
+                    assert!(
+                        token.is_none_or(|token| self.creator(&item) == Some(token)),
+                        "a creator without the right"
+                    );
                     self.write(&item, value, write);
                 } else {
                     self.check_standing(&item, stands.as_ref());
@@ -381,7 +390,8 @@ impl Model {
         self.creators.remove(item);
     }
 
-    /// S5: removes expired callers from the creation queues. The first remaining caller gets the right to create.
+    /// Removes expired callers from the creation queues. The first remaining caller gets the right to create.
+    // guarantee: compute-once
     fn end_creations(&mut self, clock_ms: u64) {
         for callers in self.creators.values_mut() {
             let before = callers.first().map(|first| first.token);
@@ -400,7 +410,8 @@ impl Model {
         self.creators.get(item)?.first().map(|first| first.token)
     }
 
-    /// S5: the first caller may create the value. Later callers either wait or receive the value.
+    /// The first caller may create the value. Later callers either wait or receive the value.
+    // guarantee: compute-once
     fn check_creation(
         &mut self,
         command: &creators::Command,
@@ -451,7 +462,8 @@ impl Model {
         }
     }
 
-    /// S5: checks that `CreationLost` is only returned to a caller that has no right to create the value.
+    /// Checks that `CreationLost` is only returned to a caller that has no right to create the value.
+    // guarantee: compute-once
     fn check_creation_lost(&self, request: &Request, refusal: &Refusal) {
         let Refusal::CreationLost { token } = refusal else { return };
         let (may_wait, item) =
@@ -477,7 +489,8 @@ impl Model {
         assert!(may_wait || !waits, "{refusal}");
     }
 
-    /// S5: checks that the state and the model have the same queues of callers that want to create a value.
+    /// Checks that the state and the model have the same queues of callers that want to create a value.
+    // guarantee: compute-once
     fn check_creators(&mut self, state: &State) {
         self.creators.retain(|_, callers| !callers.is_empty());
         for ((namespace, object, name), callers) in &self.creators {
@@ -493,7 +506,8 @@ impl Model {
         assert_eq!(small, stands);
     }
 
-    /// C5: each grant's token is above all earlier tokens, and a repeated claim gets the current token.
+    /// Each grant's token is above all earlier tokens, and a repeated claim gets the current token.
+    // guarantee: rising-fencing-tokens
     fn check_grant(
         &mut self,
         command: &changesources::Command,
@@ -538,7 +552,8 @@ impl Model {
         }
     }
 
-    /// C4: no read shows a change source with two owners, or with an owner whose lease has lapsed.
+    /// No read shows a change source with two owners, or with an owner whose lease has lapsed.
+    // guarantee: one-owner
     fn check_claims(&mut self, state: &State) {
         let clock_ms = state.header().clock_ms;
         let is_due = state.next_deadline_ms().is_some_and(|due_ms| due_ms <= clock_ms);
@@ -548,8 +563,9 @@ impl Model {
             let mut owned: BTreeMap<i64, u32> = BTreeMap::new();
             for changesource in &sources {
                 let Some(claimant) = &changesource.claimant else {
-                    // C6: a free change source may have waiters only while the state machine still has overdue work,
+                    // A free change source may have waiters only while the state machine still has overdue work,
                     // such as grants.
+                    // guarantee: fair-claim-queue
                     let waiting = changesources::waiting(state, namespace, changesource.id);
                     let waiting = waiting.expect("no fault");
                     assert!(waiting.is_empty() || is_due, "{waiting:?} wait for {changesource:?}");
@@ -589,7 +605,8 @@ impl Model {
         self.claims = claims;
     }
 
-    /// C7: all change sources of a group agree on the owner, the token and the queue.
+    /// All change sources of a group agree on the owner, the token and the queue.
+    // guarantee: groups-move-together
     fn check_groups(&self, state: &State, namespace: &str, sources: &[ChangeSource]) {
         let mut grants = BTreeMap::new();
         for ChangeSource { id, claimant, group, .. } in sources {
@@ -603,7 +620,8 @@ impl Model {
         }
     }
 
-    /// S2: reads return what was written.
+    /// Reads return what was written.
+    // guarantee: opaque-values
     fn check_items(&self, state: &State) {
         let mut items = BTreeMap::new();
         for namespace in NAMESPACES {

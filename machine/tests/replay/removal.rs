@@ -1,4 +1,5 @@
-//! S9: removes everything from the last state of a random history, with whatever leases, queues and uploads it has.
+//! Removes everything from the last state of a random history, with whatever leases, queues and uploads it has.
+// guarantee: safe-removal
 
 use holdfast_machine::removal::{self, Target};
 use holdfast_machine::{

@@ -147,7 +147,11 @@ impl Model {
         let (revision, clock_ms) = at;
         match (command, reply) {
             (Command::LeaseIds { count, .. }, Reply::Leased { first }) => {
-                assert_eq!(*first, limits::OBJECT_ID_FIRST + self.ids_given, "P1");
+                assert_eq!(
+                    *first,
+                    limits::OBJECT_ID_FIRST + self.ids_given,
+                    "an id is skipped or reused"
+                );
                 self.ids_given += count;
             }
             (Command::Save { namespace, objects }, Reply::Saved { mod_revision }) => {
@@ -160,7 +164,11 @@ impl Model {
             (Command::Remove { namespace, ids }, Reply::Removed(removed)) => {
                 let is_there =
                     |id: &&u64| self.objects.remove(&(namespace.clone(), **id)).is_some();
-                assert_eq!(ids.iter().filter(is_there).count() as u64, *removed, "P2");
+                assert_eq!(
+                    ids.iter().filter(is_there).count() as u64,
+                    *removed,
+                    "the count of removed objects"
+                );
             }
             (Command::OpenUpload { namespace, idle_ms }, Reply::Opened { upload }) => {
                 assert_eq!(*upload, revision);
@@ -191,7 +199,7 @@ impl Model {
                 assert_eq!(*mod_revision, revision);
                 let Open { namespace, objects: staged, .. } =
                     self.uploads.remove(upload).expect("it is open");
-                assert_eq!(staged.len() as u64, *objects, "P3: a part of an upload");
+                assert_eq!(staged.len() as u64, *objects, "a part of an upload");
                 for object in staged.into_values() {
                     self.put(&namespace, Object { mod_revision: revision, ..object });
                 }
@@ -271,6 +279,6 @@ impl Model {
                 seen.insert(key, Object { record: found.record, mod_revision, body });
             }
         }
-        assert_eq!(seen, self.objects, "P2, P3");
+        assert_eq!(seen, self.objects, "the stored objects");
     }
 }

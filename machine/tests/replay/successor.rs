@@ -1,4 +1,5 @@
-//! N6: checks the first state of a restored cluster. A restore keeps the data, and replaces leases by placeholders.
+//! Checks the first state of a restored cluster. A restore keeps the data, and replaces leases by placeholders.
+// guarantee: safe-restore
 
 use holdfast_machine::{
     Bytes, Fault, State, Succession, changesources, level, locks, masters, objects, sessions,

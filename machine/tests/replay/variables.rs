@@ -22,8 +22,9 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// T1, T2: a commit is applied if and only if all its comparisons hold, so no update is lost and no read is stale.
+    /// A commit is applied if and only if all its comparisons hold, so no update is lost and no read is stale.
     /// The reply lists the failed comparisons.
+    // guarantee: versioned-variables, atomic-commits
     pub(crate) fn check(&mut self, command: &stm::Command, reply: &stm::Reply, revision: u64) {
         let namespace = &command.namespace;
         let stands = |comparison: &stm::Comparison| {
@@ -63,7 +64,8 @@ impl Model {
         }
     }
 
-    /// T2: checks that `VersionFromFuture` is returned only for a version or revision that the variable never had.
+    /// Checks that `VersionFromFuture` is returned only for a version or revision that the variable never had.
+    // guarantee: atomic-commits
     pub(crate) fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
         let (Command::Stm(command)
@@ -84,7 +86,8 @@ impl Model {
         assert!(is_from_future && (*found == here || *found == last), "{refusal}: {request:?}");
     }
 
-    /// T5: checks that reads return the committed values, and that a variable's version equals its number of writes.
+    /// Checks that reads return the committed values, and that a variable's version equals its number of writes.
+    // guarantee: consistent-variable-listings
     pub(crate) fn check_state(&self, state: &State) {
         for namespace in NAMESPACES {
             let page = stm::list(state, namespace, b"", b"").expect("no fault");

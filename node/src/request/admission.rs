@@ -101,7 +101,7 @@ mod tests {
         AdmissionQueue::new(Limits { waiting: "for a test", calls_max, bytes_max })
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn at_the_limit_of_calls_and_one_beyond() {
         let admission = admission(3, 1000);
@@ -115,7 +115,7 @@ mod tests {
         assert!(admission.take(1).is_ok(), "one has gone");
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn at_the_limit_of_bytes_and_one_beyond() {
         let admission = admission(10, 1000);

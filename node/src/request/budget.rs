@@ -122,7 +122,8 @@ impl AsRef<[u8]> for Charged {
 
 #[cfg(test)]
 mod tests {
-    //! Tests the budget at its limit and beyond. // H4
+    //! Tests the budget at its limit and beyond.
+    // guarantee: requests-are-isolated
     use super::*;
 
     const MIB: usize = 1 << 20;

@@ -127,7 +127,8 @@ mod tests {
         ticks.take_while(|at| *at <= lasts_ms).collect()
     }
 
-    // M7: when the leader changed every 0.9 s, the cluster clock did not advance, so a dead holder kept its claims.
+    // The cluster clock advances even if the leader changes every 0.9 s, or a dead holder would keep its claims.
+    // guarantee: prompt-takeover
     #[test]
     fn a_short_epoch_is_in_the_log_but_for_a_ninth() {
         for lasts_ms in [450, 900, 1500, 5000] {

@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    // H4
+    // guarantee: requests-are-isolated
     #[tokio::test]
     async fn consensus_and_its_connections_run_while_a_request_blocks() {
         let (threads, (release, released)) = (ClientThreads::start().unwrap(), mpsc::channel());

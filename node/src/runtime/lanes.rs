@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    // N15
+    // guarantee: monitoring-never-blocks
     #[tokio::test]
     async fn a_long_list_delays_no_count_and_an_abandoned_one_never_runs() {
         let ((begin, begun), (release, released)) = (oneshot::channel(), mpsc::channel());

@@ -94,7 +94,7 @@ mod tests {
         Pace::new(Duration::from_millis(50))
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn latest_leader_that_was_heard_is_known() {
         let pace = pace();
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(heard(4, 2), Some((4, 2)));
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn silence_is_about_one_term() {
         let pace = pace();

@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(ends, [1250, 1250, 1250, 1500].map(ms));
     }
 
-    // This and the other shutdown tests are regression tests: a cleanly stopped node used to exit with code 70.
+    // A panic during the shutdown would make a cleanly stopped node exit with code 70.
     #[test]
     fn blocking_work_that_comes_after_the_shutdown_is_no_panic() {
         let runtime = runtime();

@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(clients_max(100), 50);
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[tokio::test]
     async fn a_request_moves_the_deadline_both_ways() {
         let (mut opening, now) = (Opening::new(), runtime::now());

@@ -225,7 +225,7 @@ mod tests {
 
     use super::*;
 
-    // A6
+    // guarantee: one-cluster-per-seed
     #[test]
     fn a_list_has_up_to_64_endpoints_and_one_is_this_node() {
         let check = |listed: &[String]| {
@@ -245,7 +245,7 @@ mod tests {
         assert!(names(&Config::new("/d")).is_err());
     }
 
-    // A4
+    // guarantee: no-leaked-secrets
     #[test]
     fn a_seed_needs_the_key_of_its_ca_and_is_no_path() {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -257,7 +257,7 @@ mod tests {
         assert!(read_file(file.path()).unwrap_err().to_string().contains("is damaged"));
     }
 
-    // A6
+    // guarantee: one-cluster-per-seed
     #[test]
     fn a_founder_that_crashed_writes_its_first_state_again() {
         let temp = tempfile::tempdir().unwrap();

@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(taken.join().expect("joined"), [1, 2]);
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn a_job_is_unfinished_from_when_it_came_until_the_writer_takes_again() {
         let queue = Queue::new();
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(queue.unfinished_for(), Duration::ZERO);
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn a_producer_that_waits_for_space_is_seen() {
         let queue = Arc::new(Queue::new());

@@ -163,7 +163,7 @@ impl From<Shortage> for io::Error {
 mod tests {
     use super::*;
 
-    // N14
+    // guarantee: reserved-disk-space
     #[test]
     fn the_manual_gives_the_sizes_of_the_model() {
         let page = include_str!("../../../docs/operating/disks.md");
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(for_quota(u64::MAX, u64::MAX, u64::MAX), u64::MAX);
     }
 
-    // N14
+    // guarantee: reserved-disk-space
     #[test]
     fn endless_overwrites_meet_a_rewrite_while_it_fits() {
         for state in [MIB, 100 * MIB, 2048 * MIB] {

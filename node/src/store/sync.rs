@@ -305,7 +305,7 @@ mod tests {
         (DataDir::open(path, on_fault).expect("open"), faults)
     }
 
-    // G1
+    // guarantee: durable-writes
     #[test]
     fn after_a_failed_sync_no_store_acknowledges_anything() {
         in_child("after_a_failed_sync_no_store_acknowledges_anything", || {

@@ -102,7 +102,7 @@ mod tests {
         (1_u64..).zip(digests).map(|(node, digest)| (node, vec![*digest; 32])).collect()
     }
 
-    // G8
+    // guarantee: replicas-agree
     #[test]
     fn only_a_majority_of_the_voters_proves_a_node_wrong() {
         assert_eq!(judge([1; 32], &others(&[1, 1]), 3), Verdict::Agree);

@@ -1,4 +1,4 @@
-//! Decides how much of the log this node keeps (N3, G9).
+//! Decides how much of the log this node keeps.
 //!
 //! A snapshot is due after a number of entries (openraft's own policy) or a number of bytes. The log also keeps some
 //! entries from before the snapshot, for nodes that were briefly offline. These entries are limited by count and by
@@ -162,7 +162,7 @@ mod tests {
         Limits { keep_entries: 10_000, bytes_in }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn small_entries_are_kept_by_number() {
         let limits = log(100_000, 100);
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn large_entries_are_kept_by_bytes() {
         let limits = log(1000, MIB);
@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn the_limit_falls_as_the_disk_fills_up() {
         let (floor_bytes, free_inodes, floor_inodes) = (256 * MIB, u64::MAX, 0);
@@ -202,7 +202,7 @@ mod tests {
         }
     }
 
-    // G9 N3
+    // guarantee: bounded-resources, nodes-catch-up
     #[test]
     fn on_a_low_disk_the_log_is_kept_for_followers_up_to_the_usual_limit() {
         for (slowest, upto) in [(u64::MAX, 900 - 4), (850, 850), (10, 900 - 128)] {
@@ -210,8 +210,7 @@ mod tests {
         }
     }
 
-    // Regression test: a node replayed many entries at startup and purged them all. After a crash, the node could not
-    // start again.
+    // A node that purged all the entries that it replayed at startup could not start again after a crash.
     #[test]
     fn nothing_counts_as_a_snapshot_that_is_not_on_disk() {
         assert_eq!(durable(None, 900), None);

@@ -184,7 +184,8 @@ fn text(value: &HeaderValue) -> &str {
 
 #[cfg(test)]
 mod tests {
-    //! Tests which requests are refused as coming from a web site. // H2
+    //! Tests which requests are refused as coming from a web site.
+    // guarantee: no-cross-site-access
     use super::*;
     use crate::store::Network;
 

@@ -40,7 +40,7 @@ fn a_new_directory_is_made_with_all_above_it() {
     dir.check_place(false).expect("nothing to compare yet");
 }
 
-// N1
+// guarantee: cluster-identity
 #[test]
 fn an_identity_comes_back_and_pending_joins_too() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -58,7 +58,7 @@ fn an_identity_comes_back_and_pending_joins_too() {
     }
 }
 
-// N1
+// guarantee: cluster-identity
 #[test]
 fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -80,7 +80,8 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     open(&temp.path().join("renamed")).expect("open").check_place(false).expect("the same place");
 }
 
-// N1: a file system may reuse the inode of a removed directory for the next one.
+// A file system may reuse the inode of a removed directory for the next one.
+// guarantee: cluster-identity
 #[test]
 fn a_copy_in_the_place_of_its_removed_original_is_refused() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -96,12 +97,13 @@ fn a_copy_in_the_place_of_its_removed_original_is_refused() {
     }
 }
 
-/// IDENTITY as commit ea948bb wrote it.
+/// IDENTITY as release 0.1.0 wrote it.
 const RELEASED: &str = "holdfast identity 1\nborn 1797613775251137518\n\
     cluster 01a28a2169a570e78d408de3d86a07a6\ndevice 65024\nincarnation 823081186941303039\n\
     inode 10012090\nnode 1\ncrc 0ff5e848\n";
 
-// N1: device numbers can change, because they are assigned in detection order or at each mount.
+// Device numbers can change, because they are assigned in detection order or at each mount.
+// guarantee: cluster-identity
 #[test]
 fn a_released_directory_opens_also_under_another_device_number() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -124,7 +126,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
     dir.check_place(false).expect("the same directory");
-    // IDENTITY must still record the device number, because the old release (commit ea948bb) checks it at startup.
+    // IDENTITY must still record the device number, because release 0.1.0 checks it at startup.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
     for line in here.lines().filter(|line| !line.starts_with("crc")) {
@@ -132,7 +134,8 @@ fn a_released_directory_opens_also_under_another_device_number() {
     }
 }
 
-// N1: a backup is restored into the same directory, by a tool that creates new files.
+// A backup is restored into the same directory, by a tool that creates new files.
+// guarantee: cluster-identity
 #[test]
 fn files_that_were_put_back_in_place_are_refused() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -302,7 +305,8 @@ fn a_log_that_was_used_and_is_gone_is_not_begun_anew() {
     assert!(!temp.path().join("raft-log").exists());
 }
 
-// G1: this test binary links the library in the same way as the shipped binary.
+// This test binary links the library in the same way as the shipped binary.
+// guarantee: durable-writes
 #[test]
 fn a_binary_that_links_the_library_syncs_for_real() {
     let temp = tempfile::tempdir().expect("a directory");

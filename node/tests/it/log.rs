@@ -27,8 +27,8 @@ fn read_all(log: &LogStore) -> Vec<(u64, Bytes)> {
     log.read(0..u64::MAX, u64::MAX).expect("read")
 }
 
-/// Regression test: only bytes written since startup were counted, so restarts let the log outgrow its size limit.
-// G9
+/// Bytes written before a restart count towards the log's size limit.
+// guarantee: bounded-resources
 #[test]
 fn the_bytes_of_entries_are_known_across_files_and_restarts() {
     const ENTRY_BYTES: u64 = 3 << 20;
@@ -114,7 +114,8 @@ fn a_purge_beyond_the_end_empties_the_log_for_a_snapshot() {
     assert_eq!(start.purged_index, Some(5000));
 }
 
-// G1: votes are as durable as entries.
+// Votes are as durable as entries.
+// guarantee: durable-writes
 #[test]
 fn vote_and_committed_position_come_back() {
     let temp = tempfile::tempdir().expect("a directory");

@@ -172,7 +172,7 @@ fn wait_until_gone(state: &StateStore, number: u64) {
     wait_until(&format!("body {number} is gone"), || state.body(&body(number).0).is_err());
 }
 
-// P2
+// guarantee: store-operations
 #[test]
 fn bodies_come_and_go_with_their_checkpoint_and_are_read_before_and_after_it() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -194,7 +194,7 @@ fn bodies_come_and_go_with_their_checkpoint_and_are_read_before_and_after_it() {
     }
 }
 
-// P2 N3
+// guarantee: store-operations, nodes-catch-up
 #[test]
 fn a_body_that_a_pinned_state_names_stays_until_the_pin_goes() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -222,7 +222,7 @@ fn a_body_that_a_pinned_state_names_stays_until_the_pin_goes() {
     wait_until_gone(&state, 3);
 }
 
-// N3
+// guarantee: nodes-catch-up
 #[test]
 fn a_body_that_is_removed_before_its_state_is_published_stays() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -238,7 +238,7 @@ fn a_body_that_is_removed_before_its_state_is_published_stays() {
     wait_until_gone(&state, 1);
 }
 
-// N3
+// guarantee: nodes-catch-up
 #[test]
 fn a_snapshot_brings_its_bodies_and_the_old_ones_stay_for_their_readers() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -267,7 +267,7 @@ fn a_snapshot_brings_its_bodies_and_the_old_ones_stay_for_their_readers() {
     wait_until_gone(&state, 2);
 }
 
-// P2
+// guarantee: store-operations
 #[test]
 fn a_flood_of_bodies_waits_for_the_disk() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -284,7 +284,7 @@ fn a_flood_of_bodies_waits_for_the_disk() {
     }
 }
 
-// P2
+// guarantee: store-operations
 #[test]
 fn small_bodies_do_not_wait_in_memory_for_the_time_of_a_checkpoint() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -366,7 +366,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-// N3
+// guarantee: nodes-catch-up
 #[test]
 fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     let old = [header(5), row("old", b"row")];

@@ -365,7 +365,7 @@ class _Progress(Generic[R]):
         except ForeignClusterError as error:
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)
         if self._is_astray:
-            # Nodes of ea948bb or earlier do not check which cluster a call is for.
+            # Nodes of 0.1.0 or earlier do not check which cluster a call is for.
             message = f"belongs to cluster {header.cluster_id}, which the call was not for"
             return Answer(Fate.UNKNOWN, message, answer.FOREIGN)
         flight.endpoint.mark_good()

@@ -1,4 +1,4 @@
-"""How a thread of the program waits for an operation (rule B2).
+"""How a thread of the program waits for an operation.
 
 The operation runs on the loop's thread, and the waiting thread holds no lock. So a signal handler
 may raise or make a call at any moment, as during any blocking call.

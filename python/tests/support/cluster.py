@@ -331,7 +331,8 @@ def faulty_cluster(_shared_faulty_cluster: Cluster) -> Cluster:
 
 @pytest.fixture
 def namespace() -> str:
-    """A namespace for this test only (G10)."""
+    """A namespace for this test only."""
+    # guarantee: separate-namespaces
     return f"test-{uuid.uuid4().hex}"
 
 

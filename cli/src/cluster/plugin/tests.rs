@@ -260,7 +260,7 @@ fn checks(masters: &[(Option<u64>, &Value)]) -> String {
     warnings.map(|it| format!("{} {}", it.check, it.names.join(" "))).collect::<Vec<_>>().join(", ")
 }
 
-// D14
+// guarantee: consistent-site-status
 #[test]
 fn only_a_standby_is_a_spare_for_an_active_master() {
     let [active, standby, draining] =
@@ -280,7 +280,7 @@ fn only_a_standby_is_a_spare_for_an_active_master() {
     }
 }
 
-// D14
+// guarantee: consistent-site-status
 #[test]
 fn a_dead_master_is_missed_until_its_database_forgets_it() {
     let dead = json!({ "configured": { "schedulers": ["own"] } });
@@ -294,7 +294,7 @@ fn a_dead_master_is_missed_until_its_database_forgets_it() {
     assert_eq!(beside(json!({ "schedulers": numbered("a", NAMES_MAX) })), "master-down m0");
 }
 
-// D14
+// guarantee: consistent-site-status
 #[test]
 fn only_a_configured_source_needs_an_owner() {
     for layout in ["shared", "separate"] {
@@ -325,7 +325,7 @@ b: x\nwaits
     assert!(said.starts_with(expected), "{said}");
 }
 
-// B10 D14
+// guarantee: work-survives-its-master, consistent-site-status
 #[test]
 fn masters_with_a_database_each_have_roles_too() {
     let [active, standby, unready] = [Some("active"), Some("standby"), None]
@@ -340,7 +340,7 @@ fn masters_with_a_database_each_have_roles_too() {
     );
 }
 
-// B10 D14
+// guarantee: work-survives-its-master, consistent-site-status
 #[test]
 fn the_claim_of_the_role_is_no_change_source() {
     let status =

@@ -215,7 +215,7 @@ fn a_node_of_another_cluster_is_no_member() {
     assert_eq!(json["other_clusters"], other);
 }
 
-// N12
+// guarantee: committed-entries-stay
 #[test]
 fn no_directory_is_given_up_during_a_fork() {
     let old = "0192f0c0-2c5e-7000-8000-000012345678";

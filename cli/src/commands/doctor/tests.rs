@@ -144,7 +144,7 @@ fn disks_that_are_slow_or_small() {
         (scene.report(3).body_bytes, scene.report(3).disk_free_bytes) = (1 << 20, Some(needed));
     };
     finds(with_bodies, 0, &["note disk: n3 "]);
-    // Regression: a nearly empty cluster with small disks gave exit code 1.
+    // Small disks alone do not make a nearly empty cluster fail the check.
     let with_state = |mib: u64| {
         move |scene: &mut Scene| {
             let report = scene.report(3);
@@ -191,7 +191,7 @@ fn each_alarm_has_its_remedy() {
     }
 }
 
-// G9
+// guarantee: bounded-resources
 #[test]
 fn the_headline_says_when_writes_are_refused() {
     let low = "disk-low: 1 byte is free";

@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(["1h30", ".", "1e3"].map(wait), [None; 3]);
     }
 
-    // L5
+    // guarantee: visible-lock-holders
     #[test]
     fn the_default_label_is_the_program_without_its_arguments() {
         let label = |line: &str| parsed(line).unwrap().label();

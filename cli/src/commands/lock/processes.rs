@@ -211,8 +211,7 @@ mod tests {
     //! Tests of what counts as a process.
     use super::*;
 
-    // L3: regression test. At a terminal, a new thread of an unrelated logger was mistaken for a process, and the
-    // signal sent to that thread killed the logger.
+    // A new thread of an unrelated process must not count as a process: a signal to the thread would kill its owner.
     #[test]
     fn a_thread_is_not_a_process() {
         let thread = std::thread::spawn(|| {

@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    // L5
+    // guarantee: visible-lock-holders
     #[test]
     fn unknown_users_are_shown_by_their_leases() {
         let holder = proto::LockHolder { lease_id: 7, token: 8, ..Default::default() };

@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(read_value("NaN", true).unwrap(), b"NaN");
     }
 
-    /// Regression: a string with invalid UTF-8 was stored as JSON, and no reader could parse it.
+    /// A string with invalid UTF-8 is not JSON, because no reader could parse it.
     #[test]
     fn json_is_utf8() {
         let failure = check_value(b"\"\xff\"", false).unwrap_err();

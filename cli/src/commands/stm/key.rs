@@ -63,7 +63,7 @@ pub(super) fn bad_key(why: String) -> Failure {
 mod tests {
     use super::*;
 
-    /// Regression: different names that look like numbers became the same key.
+    /// Different names that look like numbers stay different keys.
     #[test]
     fn keys_are_numbers_only_as_numbers_are_printed() {
         for word in ["7", "-7", "1.5", "7.0", "1e999", "True", "None", "balance", "'007'", "7a"] {
@@ -97,7 +97,7 @@ mod tests {
         assert!(split_key("007 1").is_err());
     }
 
-    /// Regression: `('v', 1.10)` became the key `('v', 1.1)`.
+    /// `('v', 1.10)` must not become the key `('v', 1.1)`.
     #[test]
     fn numbers_in_tuples_are_checked_too() {
         for word in ["('v', 1.1)", "( 7 ,-2.5,)", "('1.10', b\"007\")", r"('\', 1.10, ', None)"] {

@@ -83,7 +83,7 @@ mod tests {
         word.parse().unwrap()
     }
 
-    /// Regression: an empty script, or a step swallowed by a comment, printed "committed" but wrote nothing.
+    /// An empty script, or one whose step is swallowed by a comment, must not report "committed".
     #[test]
     fn no_step_is_lost_in_a_comment_and_one_is_needed() {
         assert_eq!(plan(["# a\r# b\ndel x"].into_iter()), Ok(Plan::new().delete(key("x"))));

@@ -90,7 +90,7 @@ fn is_secret(shown: &[u8], secret: &str) -> bool {
 mod tests {
     use super::*;
 
-    // A4
+    // guarantee: no-leaked-secrets
     #[test]
     fn the_link_in_arguments_works_once_and_briefly() {
         let (mut access, now) = (Access::new(), Instant::now());

@@ -102,7 +102,7 @@ fn empty_if<T>(reason: &str, listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Er
 mod tests {
     use super::*;
 
-    // S9
+    // guarantee: safe-removal
     #[test]
     fn a_late_delete_of_a_removed_object_does_not_hide_a_new_value() {
         let created =

@@ -259,7 +259,7 @@ mod tests {
         tokens.hand_out(SOURCE, token, mark, Recipient::Handle)
     }
 
-    // C8
+    // guarantee: clean-cancellation
     #[test]
     fn answer_that_crossed_a_release_is_not_handed_out() {
         let tokens = Arc::<Tokens>::default();
@@ -272,7 +272,7 @@ mod tests {
         assert!(handle(&tokens, 8, before).is_some());
     }
 
-    // C9
+    // guarantee: lost-claims-are-reported
     #[test]
     fn newer_token_ends_the_older_one() {
         let tokens = Arc::<Tokens>::default();

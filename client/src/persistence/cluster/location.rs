@@ -106,7 +106,7 @@ mod tests {
         config_of(&Uri::parse(uri).unwrap(), None)
     }
 
-    // P5
+    // guarantee: stores-from-uris
     #[test]
     fn uri_says_where_the_cluster_is() {
         let made = config("holdfast://a:1,b/site?peers=c:3,[::1]:4&timeout_s=2.5").unwrap();
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(long.session_idle, Duration::from_secs(7200));
     }
 
-    // P5 G11
+    // guarantee: stores-from-uris, checked-input
     #[test]
     fn what_is_wrong_is_named() {
         for (uri, said) in [

@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(bodies, [Piece::Objects(vec![0, 1]), Piece::Objects(vec![2])]);
     }
 
-    // P3
+    // guarantee: atomic-saves
     #[test]
     fn chunks_come_before_the_objects_that_name_them() {
         let records = [record(0, CHUNK_BYTES), record(1, 2 * CHUNK_BYTES + 1), record(2, 1)];

@@ -75,7 +75,7 @@ mod tests {
         Dir { path: temp.path().to_owned() }
     }
 
-    // P1
+    // guarantee: unique-object-ids
     #[test]
     fn blocks_follow_each_other_and_the_clock() -> TestResult {
         let temp = tempfile::tempdir()?;
@@ -92,7 +92,8 @@ mod tests {
         Ok(())
     }
 
-    // P1: the directory was restored from an older copy.
+    // The directory was restored from an older copy.
+    // guarantee: unique-object-ids
     #[test]
     fn restored_directory_gives_no_id_out_again() -> TestResult {
         let temp = tempfile::tempdir()?;
@@ -106,7 +107,7 @@ mod tests {
         Ok(())
     }
 
-    // P1
+    // guarantee: unique-object-ids
     #[test]
     fn damage_is_told_and_loss_is_made_good() -> TestResult {
         let temp = tempfile::tempdir()?;

@@ -10,7 +10,6 @@ const SEEDS: u64 = 20_000;
 const CALLS_MAX: usize = 7;
 const CLIENTS: usize = 3;
 
-// G2 S3 S4
 #[test]
 fn history_of_a_real_key_is_never_called_broken() {
     for seed in 0..SEEDS {
@@ -20,7 +19,6 @@ fn history_of_a_real_key_is_never_called_broken() {
     }
 }
 
-// G2 S3 S4
 #[test]
 fn search_agrees_with_trying_everything() {
     let mut good = 0;

@@ -20,7 +20,6 @@ fn bad(calls: &[Call]) {
     assert_eq!(error.rule(), Some(Rule::Linearizable), "{error}");
 }
 
-// G2
 #[test]
 fn read_sees_what_was_acknowledged_before_it() {
     let set = set("a", (0, 10), written(5));
@@ -33,7 +32,7 @@ fn read_sees_what_was_acknowledged_before_it() {
     bad(&[set, get((11, 20), found("b", 5, 5))]);
 }
 
-// G2: the check must catch a stale read, such as a lagging follower could serve.
+// The check must catch a stale read, such as a lagging follower could serve.
 #[test]
 fn stale_read_is_caught() {
     let writes = [set("a", (0, 10), written(5)), set("b", (20, 30), written(6))];
@@ -46,7 +45,6 @@ fn stale_read_is_caught() {
     bad(&both);
 }
 
-// G1
 #[test]
 fn lost_write_is_caught() {
     let calls = [
@@ -57,7 +55,6 @@ fn lost_write_is_caught() {
     bad(&calls);
 }
 
-// G4 G5
 #[test]
 fn call_without_an_answer_takes_effect_once_at_any_later_moment_or_never() {
     let begin = [set("a", (0, 10), written(5)), unknown(by(2, set("b", (20, 0), written(0))))];
@@ -77,7 +74,6 @@ fn call_without_an_answer_takes_effect_once_at_any_later_moment_or_never() {
     good(&[then(&again), vec![second]].concat());
 }
 
-// G5
 #[test]
 fn call_that_was_not_applied_has_no_effect() {
     let mut refused = set("b", (20, 30), written(0));
@@ -87,7 +83,6 @@ fn call_that_was_not_applied_has_no_effect() {
     bad(&[calls.to_vec(), vec![get((40, 50), found("b", 9, 9))]].concat());
 }
 
-// S4
 #[test]
 fn one_create_wins_and_all_get_its_value() {
     let win = create("a", (0, 10), written(5));
@@ -103,7 +98,6 @@ fn one_create_wins_and_all_get_its_value() {
     good(&[unknown(create("a", (0, 0), written(0))), lose]);
 }
 
-// S3
 #[test]
 fn set_loses_to_a_racing_write_of_another_session_only() {
     let first = set("a", (0, 20), written(5));
@@ -120,7 +114,6 @@ fn set_loses_to_a_racing_write_of_another_session_only() {
     good(&[first, open, by(2, set("b", (21, 30), lost("z", 6, 6)))]);
 }
 
-// S3
 #[test]
 fn same_value_again_keeps_its_revision() {
     let first = set("a", (0, 10), written(5));
@@ -131,7 +124,6 @@ fn same_value_again_keeps_its_revision() {
     bad(&[first, by(2, set("a", (20, 30), older))]);
 }
 
-// S3
 #[test]
 fn comparison_is_with_the_revision_that_stands() {
     let first = set("a", (0, 10), written(5));
@@ -149,7 +141,6 @@ fn comparison_is_with_the_revision_that_stands() {
     bad(&[vec![first], two.to_vec()].concat());
 }
 
-// S6
 #[test]
 fn delete_says_whether_there_was_a_value() {
     let first = set("a", (0, 10), written(5));
@@ -164,7 +155,6 @@ fn delete_says_whether_there_was_a_value() {
     good(&[first, open, created, get((40, 50), found("b", 9, 9))]);
 }
 
-// G6
 #[test]
 fn revisions_do_not_fall_along_the_order() {
     let first = set("a", (0, 10), written(5));

@@ -1,4 +1,4 @@
-//! S9: the checker of ids accepts what a correct cluster can answer, and nothing else.
+//! The checker of ids accepts what a correct cluster can answer, and nothing else.
 
 use holdfast_history::Saw::{Absent, PerhapsRemoved, Present, Removed};
 use holdfast_history::{IdCall, Saw, check_ids};

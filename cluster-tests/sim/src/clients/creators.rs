@@ -1,4 +1,4 @@
-//! Clients that race to create the same items (S4).
+//! Clients that race to create the same items.
 
 use std::time::Duration;
 

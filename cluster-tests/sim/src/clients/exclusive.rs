@@ -1,4 +1,4 @@
-//! Clients that create values exclusively (S5). Each client asks for the sole right to create a value, waits for that
+//! Clients that create values exclusively. Each client asks for the sole right to create a value, waits for that
 //! right and holds it for a while. Some clients then never write the value.
 
 use std::time::Duration;

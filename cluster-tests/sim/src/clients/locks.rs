@@ -1,5 +1,5 @@
 //! Clients that take locks (single-slot, multi-slot and weighted) and write while they hold them. Most clients behave
-//! correctly, but some stall until their lease may have expired, and then write anyway (L1, L2, L4).
+//! correctly, but some stall until their lease may have expired, and then write anyway.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Clients that hold leases and compete for the same change sources. Most clients behave correctly, but some stall and
-//! resume late (M3, C6).
+//! resume late.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

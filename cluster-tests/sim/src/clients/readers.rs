@@ -1,4 +1,4 @@
-//! Clients that read the keys (registers) that `writers` write. Each read is linearizable and asks a random node (G2).
+//! Clients that read the keys (registers) that `writers` write. Each read is linearizable and asks a random node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

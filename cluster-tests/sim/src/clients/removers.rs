@@ -1,5 +1,5 @@
 //! Clients that look up, use and remove the same few objects, change sources and masters, and now and then their whole
-//! namespace (S9).
+//! namespace.
 
 use std::time::Duration;
 

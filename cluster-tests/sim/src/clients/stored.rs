@@ -1,4 +1,4 @@
-//! Clients that save, upload and remove stored objects in pairs (P1, P2, P3). Each write gives both objects the same
+//! Clients that save, upload and remove stored objects in pairs. Each write gives both objects the same
 //! unique text, the *stamp*. Seeing only one object of a pair, or two different stamps, reveals a partial write.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,5 @@
 //! Clients that share variables through optimistic transactions. They move amounts between two accounts. They also set
-//! and clear two on-call flags, and always leave at least one flag set. Each transaction compares everything it read
-//! (T2).
+//! and clear two on-call flags, and always leave at least one flag set. Each transaction compares everything it read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Clients that watch all changes, and resume on another node after a failure or at random (W1).
+//! Clients that watch all changes, and resume on another node after a failure or at random.
 
 use std::time::Duration;
 

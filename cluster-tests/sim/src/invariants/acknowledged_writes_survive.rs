@@ -1,4 +1,5 @@
-//! G1: an acknowledged write survives any later crash.
+//! An acknowledged write survives any later crash.
+// guarantee: durable-writes
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! G1: no entry takes effect unless a majority of voters has it on disk. So acknowledged writes survive unless a
+//! No entry takes effect unless a majority of voters has it on disk. So acknowledged writes survive unless a
 //! majority of voters lose their disks.
+// guarantee: durable-writes
 
 use crate::History;
 

@@ -1,4 +1,5 @@
-//! N17: while a majority of the voters all reach each other, a client with all endpoints can write.
+//! While a majority of the voters all reach each other, a client with all endpoints can write.
+// guarantee: connected-majority-serves
 
 use super::outage_max;
 use crate::History;

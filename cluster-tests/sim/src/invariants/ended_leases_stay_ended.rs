@@ -1,4 +1,5 @@
-//! M3: once a lease has ended, the cluster refuses to renew it, and the lease stays ended.
+//! Once a lease has ended, the cluster refuses to renew it, and the lease stays ended.
+// guarantee: one-lease-per-master
 
 use std::collections::BTreeMap;
 

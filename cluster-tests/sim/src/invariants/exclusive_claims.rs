@@ -1,8 +1,9 @@
-//! C4, M5: a change source has one owner at a time, even if each owner judges its lease's expiry by its own clock.
+//! A change source has one owner at a time, even if each owner judges its lease's expiry by its own clock.
 //!
 //! An owner relies on its claim until the owner's clock says that the lease has expired. The owner starts the TTL just
 //! before it sends a renewal, and subtracts a margin of 1% plus 10 ms. That margin suffices only if clocks are accurate
 //! to within 1%. With worse clocks, the check covers only the cluster's ownership events, not what owners believed.
+// guarantee: one-owner, holder-knows-first
 
 use std::collections::BTreeMap;
 use std::time::Duration;

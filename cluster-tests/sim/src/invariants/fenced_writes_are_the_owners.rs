@@ -1,4 +1,5 @@
-//! S8: a write with a fencing token takes effect only while the claim with that token is still held.
+//! A write with a fencing token takes effect only while the claim with that token is still held.
+// guarantee: fenced-writes
 
 use std::collections::BTreeMap;
 

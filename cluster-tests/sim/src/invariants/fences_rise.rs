@@ -1,4 +1,5 @@
-//! C5: each grant of a change source has a unique fence, higher than all earlier ones.
+//! Each grant of a change source has a unique fence, higher than all earlier ones.
+// guarantee: rising-fencing-tokens
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! C7: all change sources of a group have the same owner and fencing token, or are all unowned.
+//! All change sources of a group have the same owner and fencing token, or are all unowned.
+// guarantee: groups-move-together
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! M4: a lease counts as expired once its deadline has passed, even if its row has not been deleted yet.
+//! A lease counts as expired once its deadline has passed, even if its row has not been deleted yet.
 //!
 //! The cluster clock is sure to advance only while one ready leader stays in office, so only such periods are checked.
 //! If a client sends a renewal more than one TTL after its previous renewal was answered, the cluster must refuse it.
+// guarantee: expiry-is-final
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! G2, S3, S4: the calls on each item are linearizable (`holdfast_history`).
+//! The calls on each item are linearizable (`holdfast_history`).
+// guarantee: linearizable-reads
 
 use std::sync::Arc;
 use std::time::Duration;

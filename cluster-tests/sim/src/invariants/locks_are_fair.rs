@@ -1,8 +1,9 @@
-//! L1, L4: no waiter starves. If lease A is already waiting for a lock when lease B is opened, B never gets the lock
+//! No waiter starves. If lease A is already waiting for a lock when lease B is opened, B never gets the lock
 //! while A still waits.
 //!
 //! This invariant does not check that the first waiter ever gets the lock. Such a bug is detected anyway, because the
 //! client would wait forever and the simulation would not finish.
+// guarantee: lock-slots, lock-capacity
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,6 @@
-//! L1, L2: a slot of a lock has one holder at a time, even if each holder judges its lease's expiry by its own clock. A
+//! A slot of a lock has one holder at a time, even if each holder judges its lease's expiry by its own clock. A
 //! write that carries a lock's fencing token takes effect only while the slot is still held under that token.
+// guarantee: lock-slots, fenced-locks
 
 use std::collections::BTreeMap;
 use std::time::Duration;

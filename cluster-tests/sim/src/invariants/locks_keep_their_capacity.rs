@@ -1,4 +1,5 @@
-//! L4: the weights of a lock's holders never add up to more than its capacity, and an exclusive holder is alone.
+//! The weights of a lock's holders never add up to more than its capacity, and an exclusive holder is alone.
+// guarantee: lock-capacity
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The invariants that must hold in every simulation. Each has its own file, which begins with the rule that it checks
-//! (such as G1). The module `tenure` is not an invariant; it contains shared helper code.
+//! The invariants that must hold in every simulation. Each has its own file, which names the guarantee that it
+//! checks. The module `tenure` is not an invariant; it contains shared helper code.
 //!
 //! An invariant's only input is the [`History`], which holds what clients and watchers saw, and the final state of the
 //! nodes. The invariant returns the violations that it finds.

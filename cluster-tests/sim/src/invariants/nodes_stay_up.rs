@@ -1,4 +1,5 @@
-//! G8: no node stops by itself or panics.
+//! No node stops by itself or panics.
+// guarantee: replicas-agree
 
 use crate::History;
 

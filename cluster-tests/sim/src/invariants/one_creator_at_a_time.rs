@@ -1,5 +1,6 @@
-//! S5: only one caller at a time has the right to create a value, even if each judges the expiry by its own clock. A
+//! Only one caller at a time has the right to create a value, even if each judges the expiry by its own clock. A
 //! caller starts the TTL just before it sends its latest request, and subtracts a margin of 1% plus 10 ms.
+// guarantee: compute-once
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Raft's election safety (dissertation, section 3.2): a term has at most one leader, because a node never forgets its
-//! vote (G1).
+//! vote.
+// guarantee: durable-writes
 
 use std::collections::BTreeMap;
 

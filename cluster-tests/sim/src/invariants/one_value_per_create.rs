@@ -1,4 +1,5 @@
-//! S4: when clients race to create one key, exactly one succeeds, and all of them get the winner's value.
+//! When clients race to create one key, exactly one succeeds, and all of them get the winner's value.
+// guarantee: create-once
 
 use std::collections::BTreeMap;
 

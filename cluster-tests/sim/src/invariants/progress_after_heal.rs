@@ -1,4 +1,5 @@
-//! N5: once all nodes run and reach each other, the cluster soon accepts writes again.
+//! Once all nodes run and reach each other, the cluster soon accepts writes again.
+// guarantee: leader-failover
 
 use std::time::Duration;
 

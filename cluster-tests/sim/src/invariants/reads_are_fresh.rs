@@ -1,5 +1,6 @@
-//! G2: a read sees every write that was acknowledged before the read began. A later read sees every write that an
+//! A read sees every write that was acknowledged before the read began. A later read sees every write that an
 //! earlier read saw.
+// guarantee: linearizable-reads
 
 use std::collections::BTreeMap;
 use std::time::Duration;

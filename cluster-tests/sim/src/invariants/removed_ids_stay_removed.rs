@@ -1,4 +1,5 @@
-//! S9: an id is issued once, exists until it or its namespace is removed, and is then never found again.
+//! An id is issued once, exists until it or its namespace is removed, and is then never found again.
+// guarantee: safe-removal
 
 use std::mem::discriminant;
 use std::time::Duration;

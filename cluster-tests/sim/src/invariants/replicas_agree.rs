@@ -1,4 +1,5 @@
-//! G8: nodes that have applied the same entries have the same rows, and those rows are consistent.
+//! Nodes that have applied the same entries have the same rows, and those rows are consistent.
+// guarantee: replicas-agree
 
 use crate::History;
 

@@ -1,5 +1,6 @@
-//! P1, P2, P3: ids are issued once, and objects saved together become visible together. In the end, every node has all
+//! Ids are issued once, and objects saved together become visible together. In the end, every node has all
 //! acknowledged objects with their bodies.
+// guarantee: unique-object-ids, atomic-saves
 
 use std::collections::BTreeMap;
 

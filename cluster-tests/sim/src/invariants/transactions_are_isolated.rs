@@ -1,7 +1,8 @@
-//! T1, T2, G4: transactions are serializable.
+//! Transactions are serializable.
 //!
 //! Amounts moved between variables are never lost or doubled. A transaction that reads two variables and writes one
 //! never misses a change to the other. Each successful commit is applied once.
+// guarantee: versioned-variables, atomic-commits
 
 use std::collections::BTreeMap;
 

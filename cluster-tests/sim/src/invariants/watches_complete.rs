@@ -1,5 +1,6 @@
-//! W1: a watch on any node delivers every event after its start, once and in order. The events of a revision arrive
+//! A watch on any node delivers every event after its start, once and in order. The events of a revision arrive
 //! together. The events include all acknowledged writes.
+// guarantee: ordered-watches
 
 use std::collections::BTreeMap;
 

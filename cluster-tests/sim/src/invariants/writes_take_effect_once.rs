@@ -1,4 +1,5 @@
-//! G4, G5, S3: a write takes effect once, at the revision reported to its caller, however often it was sent.
+//! A write takes effect once, at the revision reported to its caller, however often it was sent.
+// guarantee: exactly-once, three-outcomes
 
 use std::collections::BTreeMap;
 

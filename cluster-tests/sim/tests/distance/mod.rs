@@ -1,4 +1,5 @@
-//! Scenarios with high-latency links, stalled disks and failed leadership transfers, using the default timers (N10).
+//! Scenarios with high-latency links, stalled disks and failed leadership transfers, using the default timers.
+// guarantee: distant-nodes
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +139,7 @@ fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     });
 }
 
-// Regression: after a failed hand-over the leader refused all writes, while its heartbeats prevented an election.
+// After a failed transfer, the leader must not go on refusing writes while its heartbeats prevent an election.
 #[test]
 fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
     story(3, async |world| {
@@ -199,7 +200,7 @@ fn cut_off(world: &World, id: u64) {
     }
 }
 
-// Regression: the answers that a cut had held back counted as distance, and put off the next election.
+// Answers that a cut holds back must not count as distance, which would delay the next election.
 #[test]
 fn fail_overs_in_a_row_stay_quick() {
     story(3, async |world| {
@@ -215,7 +216,7 @@ fn fail_overs_in_a_row_stay_quick() {
     });
 }
 
-// Regression: the forwarding task went on opening its stream to the old leader until the timeout.
+// The forwarding task stops opening its stream to the old leader as soon as there is a new one.
 #[test]
 fn a_write_for_a_leader_that_is_cut_off_goes_to_its_successor_at_once() {
     for nth in 0..2 {

@@ -1,4 +1,5 @@
-//! Scenarios in which nodes restart at another address or on another disk, or members change (G1, N5).
+//! Scenarios in which nodes restart at another address or on another disk, or members change.
+// guarantee: durable-writes, leader-failover
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +34,7 @@ async fn restart(world: &Arc<World>, moves: &[(u64, &str, &[u64])]) {
 #[test]
 fn a_node_may_come_back_under_another_name() {
     story(3, async |world| {
-        // Regression: the node's old address still routes to it, so the node was mistaken for a copy of itself and
-        // stopped.
+        // The node's old address still routes to it. The node must not be mistaken for a copy of itself.
         restart(world, &[(2, "other-name", &[])]).await;
         until("n2 is found", || are_together(world, &[1, 2, 3])).await;
     });
@@ -122,7 +122,7 @@ fn a_moved_disk_may_be_older_than_the_leader() {
             let leader = world.leader().unwrap_or(1);
             world.move_lead(leader).await;
         }
-        // Regression: n3's disk predates n4, the current leader. n3 used to wait until n1 or n2 became leader.
+        // n3's disk predates n4, the current leader. n3 must not wait until n1 or n2 leads.
         world.start(3, false).await;
         until("n3 takes part", || !world.is_in_doubt(3) && are_together(world, &[1, 2, 3, 4]))
             .await;
@@ -140,7 +140,7 @@ fn a_change_that_its_leader_has_left_is_completed() {
         let has_heard = |id| id != leader && world.is_changing(id);
         until("another one has heard of the change", || (1..4).any(has_heard)).await;
         world.crash(leader);
-        // Regression: the membership change never finished, so a majority of the three old voters was still required.
+        // Until the membership change finishes, a majority of the three old voters is still required.
         let is_complete = |id| world.voters(id).contains(&4) && !world.is_changing(id);
         until("the change is complete", || world.leader().is_some_and(is_complete)).await;
     });

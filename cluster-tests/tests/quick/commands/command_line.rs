@@ -26,7 +26,7 @@ fn nobody_waits_long_where_nothing_listens() -> anyhow::Result<()> {
 }
 
 /// A node that is waiting to join must log what it waits for, and not just "transport error".
-// N2
+// guarantee: safe-membership-changes
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_at_the_wrong_place_is_explained() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
@@ -78,7 +78,7 @@ async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<
     cluster.finish().await
 }
 
-/// Regression: a `git` poll hung on the master that owned the change source, and `status` only said Healthy.
+/// `status` shows a poll that hangs on the owner of a change source, even in a healthy cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
@@ -165,8 +165,8 @@ fn row(text: &str, name: &str) -> String {
     rows.find(|words| words.first() == Some(&name)).unwrap_or_default().join(" ")
 }
 
-/// Regression: with three masters, moving a change source gave it to the wrong master four times out of five.
-// C1 C6
+/// With three masters, a move gives the change source to the named master, whichever waits first.
+// guarantee: stable-ids, fair-claim-queue
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<()> {
     let cluster = Cluster::start(timed(3, 1), Options::default()).await?;

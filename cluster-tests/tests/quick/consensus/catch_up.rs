@@ -16,7 +16,7 @@ const WRITE_MAX: Duration = Duration::from_secs(1);
 /// Pause between writes in an untimed run, to leave CPU time for other tests.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
-// N3
+// guarantee: nodes-catch-up
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_was_away_comes_back_from_the_log() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start_three().await?);
@@ -35,7 +35,7 @@ async fn node_that_was_away_comes_back_from_the_log() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// N3
+// guarantee: nodes-catch-up
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<()> {
     let cluster = Arc::new(small_logs().await?);
@@ -60,7 +60,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     let leader = cluster.leader().await?;
     let is_sent = async || (cluster.status(leader).await.ok()?.snapshots_sent > 0).then_some(());
     cluster.wait("the leader has counted it", is_sent).await?;
-    // Regression: the leader logged every attempt to reach the stopped node, ten times a second.
+    // The leader does not log every attempt to reach the stopped node.
     let log = cluster.log(leader)?;
     let [sent, installed] =
         ["a snapshot", "has installed the snapshot"].map(|it| log.matches(it).count());
@@ -77,7 +77,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     cluster.finish().await
 }
 
-// N2 N3
+// guarantee: safe-membership-changes, nodes-catch-up
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     let cluster = Arc::new(small_logs().await?);

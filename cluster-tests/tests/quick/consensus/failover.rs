@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-// N5 G1 G3
+// guarantee: leader-failover, any-node-serves
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_work_again_after_a_leader_is_killed() -> anyhow::Result<()> {
     let kills = scale(50, timed(5, 3));
@@ -40,7 +40,7 @@ async fn writes_work_again_after_a_leader_is_killed() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// N5 G3
+// guarantee: leader-failover, any-node-serves
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
@@ -102,7 +102,7 @@ async fn successor(cluster: &Cluster, old: usize) -> anyhow::Result<Instant> {
     }
 }
 
-// N4 G5
+// guarantee: graceful-shutdown, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
     const WRITERS: usize = 8;
@@ -155,7 +155,7 @@ async fn leader_hands_over_when_told_to_end() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// G1 N4
+// guarantee: durable-writes, graceful-shutdown
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_down_and_up_again() -> anyhow::Result<()> {
     let rounds = scale(10, 2);

@@ -1,8 +1,9 @@
 //! Bad input through the API. Each case gets an error that names the field, the value and what is allowed. Nothing
-//! changes, and the nodes stay healthy. // G9, G11
+//! changes, and the nodes stay healthy.
 //!
 //! The calls use the generated client, so that no client-side check catches the bad input. Each call is made on the
 //! leader, and also on a follower, which forwards the call.
+// guarantee: bounded-resources, checked-input
 
 use std::time::Duration;
 

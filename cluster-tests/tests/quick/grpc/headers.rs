@@ -1,4 +1,5 @@
-//! Every response and every error has a header with the cluster id, node id, revision, term and leader. // G6
+//! Every response and every error has a header with the cluster id, node id, revision, term and leader.
+// guarantee: response-header
 
 use anyhow::ensure;
 use holdfast_cluster_tests::Cluster;

@@ -1,8 +1,8 @@
 //! The gRPC health service agrees with `/readyz`, for the node and for each service by name. Reflection describes all
 //! services.
 //!
-//! Regression: the health service said SERVING when `/readyz` answered 503, and knew no service by name. Reflection did
-//! not support v1alpha, and did not list the health service.
+//! The health service agrees with `/readyz`, and knows each service by name. Reflection supports v1alpha, and lists the
+//! health service.
 
 use std::time::Duration;
 

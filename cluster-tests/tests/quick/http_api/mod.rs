@@ -1,4 +1,5 @@
-//! The HTTP API (`/v1`), and a caller that sends requests exactly as they are written. // H1 H2
+//! The HTTP API (`/v1`), and a caller that sends requests exactly as they are written.
+// guarantee: http-matches-openapi, no-cross-site-access
 
 pub(crate) mod roles;
 mod schemas;

@@ -1,4 +1,5 @@
-//! Every route accepts the credentials that may use it, and no others. // H1 A3 A5
+//! Every route accepts the credentials that may use it, and no others.
+// guarantee: roles-on-every-call, credentials-own-their-sessions
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;

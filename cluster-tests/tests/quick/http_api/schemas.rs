@@ -1,4 +1,5 @@
-//! A schema has the same fields over HTTP and from the command, and the OpenAPI file describes them. // H1
+//! A schema has the same fields over HTTP and from the command, and the OpenAPI file describes them.
+// guarantee: http-matches-openapi
 
 use std::collections::BTreeSet;
 
@@ -77,7 +78,7 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: a generated client could not pass the fence of a grant to a renewal.
+// A generated client can pass the fencing token of a grant to a renewal.
 #[test]
 fn parameters_take_numbers_as_answers_give_them() -> anyhow::Result<()> {
     let file: Value = serde_json::from_str(&docs::read("docs/openapi.json")?)?;

@@ -1,4 +1,5 @@
-//! Lists of objects and keys, and what a write costs afterwards. // H1
+//! Lists of objects and keys, and what a write costs afterwards.
+// guarantee: http-matches-openapi
 
 use anyhow::Context as _;
 use holdfast_cluster_tests::{Cluster, HANG, NodeProcess, Options, ports, wait_for};
@@ -44,7 +45,7 @@ async fn lists_tell_objects_apart_and_take_a_prefix() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: the stored outcome of a PUT made the leader write and sync ticks until it expired.
+// The stored outcome of a PUT must not make the leader write ticks until it expires.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_idle_after_a_put() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);

@@ -1,5 +1,5 @@
 //! A cancelled call for a claim or a lock undoes itself, and nothing else.
-// C8
+// guarantee: clean-cancellation
 
 use std::pin::pin;
 

@@ -1,5 +1,5 @@
 //! A `HeldClaim` frees its change source, and learns when it has lost it.
-// C8 C9
+// guarantee: clean-cancellation, lost-claims-are-reported
 
 use std::pin::pin;
 
@@ -47,7 +47,7 @@ async fn bare_token_outlives_handles_and_its_release_ends_them() -> anyhow::Resu
     site.cluster.finish().await
 }
 
-// Regression test: the clean-up freed the claim first, and the release reported it as lost.
+// If the clean-up freed the claim first, the release would report it as lost.
 #[tokio::test]
 async fn slow_release_is_not_overtaken_by_a_clean_up() -> anyhow::Result<()> {
     let site = Site::start().await?;
@@ -161,7 +161,7 @@ async fn calls_for_claims_and_locks_run_in_a_task() -> anyhow::Result<()> {
     tokio::spawn(calls).await??.cluster.finish().await
 }
 
-// M5
+// guarantee: holder-knows-first
 #[tokio::test]
 async fn claim_is_lost_before_expiry_gives_it_away() -> anyhow::Result<()> {
     let site = Site::start_with(lasting(millis(1000)), HANG).await?;

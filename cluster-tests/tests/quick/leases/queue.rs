@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const PUSHED_MAX: Duration = millis(100);
 const PUSHED_MEDIAN_MAX: Duration = millis(20);
 
-// C6 C5 W1
+// guarantee: fair-claim-queue, rising-fencing-tokens
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Result<()> {
     let waiters = scale(500, 30);
@@ -74,7 +74,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
     cluster.finish().await
 }
 
-// C6 M4 M7
+// guarantee: fair-claim-queue, prompt-takeover
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(1);
@@ -108,14 +108,14 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A new leader resumes the cluster clock from the last log entry, so the time since that entry is lost. Regression: if
-/// leaders changed faster than the once-a-second tick, the clock stood still and a dead owner kept its claims.
-// M4 M7
+/// A new leader resumes the cluster clock from the last log entry, so the time since that entry is lost. The clock must
+/// still advance if leaders change faster than the once-a-second tick, or a dead owner would keep its claims.
+// guarantee: expiry-is-final, prompt-takeover
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     const MOVES_EVERY: Duration = millis(900);
-    /// How late the take-over may be under rule M7, with its allowance for leader changes. Election time is excluded.
+    /// How late the take-over may be after the lease, with an allowance for leader changes. Election time is excluded.
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
@@ -156,7 +156,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
 }
 
 /// Waiters keep waiting for as long as the cluster cannot answer. So do waiters that start during the outage.
-// C6 G3
+// guarantee: fair-claim-queue, any-node-serves
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {
     const CALL_TIMEOUT: Duration = millis(500);

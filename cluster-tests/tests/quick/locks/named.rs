@@ -49,7 +49,7 @@ async fn is_free(lock: &NamedLock) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-// L1 L4 L5 L6
+// guarantee: lock-slots, visible-lock-holders
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_behave_as_a_program_expects() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;
@@ -142,7 +142,7 @@ async fn requests_are_checked(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: after a `HeldLock` was dropped, the cluster kept the lock taken until the lease expired.
+/// Dropping a `HeldLock` frees the lock before its lease expires.
 async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<()> {
     let (program, other) = (cluster.client(), cluster.client());
     let hold = async |name| lasting_lock(&program, name).hold().await;
@@ -157,7 +157,7 @@ async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<(
     Ok(kept.release().await?)
 }
 
-/// Regression: after a program's `main` returned, its locks stayed held until their ttl expired.
+/// A program's locks are freed when its `main` returns, before their ttl expires.
 async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     for builder in [Builder::new_current_thread, Builder::new_multi_thread] {
         let frees = async || {
@@ -181,7 +181,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: a call with a wait time of zero gave up without asking the cluster even once.
+/// A call with a wait time of zero asks the cluster once.
 async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     let state = client.state();
     let object = state.get_object_id("zero", "Test").await?;
@@ -207,7 +207,7 @@ async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: a watch panicked if its time-out did not fit into an `Instant`.
+/// A timeout that does not fit into an `Instant` causes no panic.
 async fn endless_times_are_taken(cluster: &Cluster) -> anyhow::Result<()> {
     let client = cluster.client_with(|config| {
         config.call_timeout = Duration::MAX;

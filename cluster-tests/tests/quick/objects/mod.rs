@@ -8,7 +8,7 @@ use holdfast_cluster_tests::Cluster;
 #[path = "../../../../client/tests/contract/mod.rs"]
 mod contract;
 
-// P1 to P6
+// guarantee: store-operations, atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_keeps_the_contract() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;

@@ -1,5 +1,5 @@
 //! A write that its caller gave up is not applied after a later write was answered.
-// G13
+// guarantee: no-late-write
 
 use std::pin::pin;
 

@@ -25,7 +25,7 @@ struct Effects {
     done: Vec<u64>,
 }
 
-// S5 G4
+// guarantee: compute-once, exactly-once
 #[tokio::test(flavor = "multi_thread")]
 async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::Result<()> {
     // `callers` includes one caller that runs in a separate process.
@@ -109,7 +109,8 @@ async fn call(
     Ok(created.await?)
 }
 
-// S5: a frozen creator loses its right to create, and does nothing once resumed. If it writes anyway, it is refused.
+// A frozen creator loses its right to create, and does nothing once resumed. If it writes anyway, it is refused.
+// guarantee: compute-once
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -148,8 +149,9 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// S5 S4: when a creator's callback fails, the next caller gets the right to create at once. If a plain write sets the
+// When a creator's callback fails, the next caller gets the right to create at once. If a plain write sets the
 // value first, the creator's value is discarded. A caller that waits too long gets an error.
+// guarantee: compute-once, create-once
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;

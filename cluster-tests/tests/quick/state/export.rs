@@ -14,7 +14,7 @@ const NAMED: usize = 50;
 /// Number of writes in flight.
 const IN_FLIGHT: usize = 64;
 
-// S7 G11
+// guarantee: lossless-export, checked-input
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()> {
     let values = scale(100_000, 2_500);
@@ -96,7 +96,8 @@ fn value(nth: usize, values: usize) -> Vec<u8> {
     }
 }
 
-/// S7 S1: checks that rows created after the import get higher ids than all imported rows.
+/// Checks that rows created after the import get higher ids than all imported rows.
+// guarantee: lossless-export, stable-ids
 async fn ids_go_on_above(from: &Client, to: &Client) -> anyhow::Result<()> {
     let mut highest = [0; 3];
     let mut export = from.state().export().await?;

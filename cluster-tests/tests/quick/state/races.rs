@@ -65,7 +65,7 @@ struct Race {
     span: OnceLock<(Instant, Instant)>,
 }
 
-// S4 C4 C5 C6 G1 G2 G3 G4 G5 G12
+// guarantee: create-once, one-owner
 #[tokio::test(flavor = "multi_thread")]
 async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     // With hidden endpoints the clients stay spread over the nodes, so that two thirds of the calls are forwarded.

@@ -1,4 +1,5 @@
-//! What watchers learn of a removal. // S9 W1
+//! What watchers learn of a removal.
+// guarantee: safe-removal, ordered-watches
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Event, Row, Watch, WatchFilter, WatchOptions};

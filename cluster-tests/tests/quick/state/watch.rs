@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 /// When a lease ends, everything that the lease held is freed together. A watch gets those changes in one response.
-// W1 M4 C4
+// guarantee: ordered-watches
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
     let sources = scale(100, 20);
@@ -33,7 +33,7 @@ async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// W1 W2
+// guarantee: ordered-watches, bounded-watch-history
 #[tokio::test(flavor = "multi_thread")]
 async fn filters_and_progress() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;

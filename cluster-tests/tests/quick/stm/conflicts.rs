@@ -1,5 +1,6 @@
 //! Tests which transactions conflict. Transactions on different variables never conflict. With `Writes::Changed`,
-//! sharing a variable that is only read causes no conflict. Otherwise the isolation level decides. // T1 T2 T3 T4
+//! sharing a variable that is only read causes no conflict. Otherwise the isolation level decides.
+// guarantee: atomic-commits, isolated-transactions
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +43,7 @@ async fn value(store: &Store, name: &str) -> anyhow::Result<Option<i64>> {
     Ok(store.usevar(&key(name)).await?.get()?)
 }
 
-// T1 T2 T3
+// guarantee: versioned-variables, atomic-commits
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     // The test reads the revision, which the writes of other tests would change.
@@ -105,7 +106,8 @@ fn conflict(committed: Result<u64, CommitError>) -> anyhow::Result<holdfast_clie
     }
 }
 
-// T2: writes are atomic, and reads are from one snapshot.
+// Writes are atomic, and reads are from one snapshot.
+// guarantee: atomic-commits
 #[tokio::test(flavor = "multi_thread")]
 async fn collections_are_written_whole() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;
@@ -142,7 +144,8 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     changed.commit().await?;
     ensure!(changed.iter().map(|m| m.version()).eq([3, 3, 2]), "{changed:?}");
 
-    // T4 T5: every listing, full or partial, is taken at a single revision.
+    // Every listing, full or partial, is taken at a single revision.
+    // guarantee: isolated-transactions, consistent-variable-listings
     let dump = store.dump().await?;
     ensure!(
         dump.variables.len() == 3
@@ -154,8 +157,9 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T3: transactions on different variables never conflict. With `Writes::Changed`, a shared variable that is only read
+// Transactions on different variables never conflict. With `Writes::Changed`, a shared variable that is only read
 // causes no conflict either.
+// guarantee: commit-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     let rounds: u64 = scale(1_000, 15);
@@ -271,7 +275,8 @@ async fn race(
     Ok(futures::future::try_join_all(both).await?.into_iter().sum())
 }
 
-// T4: tests which isolation levels forbid or allow lost updates, write skew and blind writes.
+// Tests which isolation levels forbid or allow lost updates, write skew and blind writes.
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;
@@ -315,7 +320,8 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: at the serializable isolation levels, no attempt of a transaction sees values from different revisions.
+// At the serializable isolation levels, no attempt of a transaction sees values from different revisions.
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;
@@ -359,7 +365,8 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: all reads of one transaction attempt see the same revision, even if they do not fit into one response.
+// All reads of one transaction attempt see the same revision, even if they do not fit into one response.
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     const LARGE: usize = 9;
@@ -401,7 +408,8 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: when transactions of one program use the same variable, the client queues them so that they conflict less often.
+// When transactions of one program use the same variable, the client queues them so that they conflict less often.
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
@@ -441,7 +449,7 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;

@@ -1,3 +1,3 @@
-//! Variables and transactions. // T1 to T4
+//! Variables and transactions.
 
 mod conflicts;

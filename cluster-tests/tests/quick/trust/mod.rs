@@ -1,4 +1,5 @@
-//! Each role of a secured cluster can make its own calls, and no others. // A2 A3
+//! Each role of a secured cluster can make its own calls, and no others.
+// guarantee: single-use-join, roles-on-every-call
 
 mod roles;
 

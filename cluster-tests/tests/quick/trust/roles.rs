@@ -1,4 +1,5 @@
-//! Every call is refused if the caller's credential does not permit it. // A3 A5
+//! Every call is refused if the caller's credential does not permit it.
+// guarantee: roles-on-every-call, credentials-own-their-sessions
 
 use std::time::Instant;
 

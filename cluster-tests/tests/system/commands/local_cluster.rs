@@ -118,7 +118,7 @@ async fn a_network_that_is_gone_comes_back_and_one_that_is_not_there_says_so() -
     local.run("local heal")?.refused(1, "no-network", "")
 }
 
-// N4
+// guarantee: graceful-shutdown
 #[tokio::test(flavor = "multi_thread")]
 async fn a_roll_restarts_every_node_and_only_a_healthy_cluster() -> anyhow::Result<()> {
     let local = User::new()?;
@@ -138,7 +138,7 @@ async fn a_roll_restarts_every_node_and_only_a_healthy_cluster() -> anyhow::Resu
     Ok(())
 }
 
-/// Regression: the slower `up` recorded processes that had ended at once, and `down --purge` left the real ones running.
+/// The slower `up` must not record its own failed processes in place of the running ones.
 #[test]
 fn down_stops_all_that_two_first_starts_have_started() -> anyhow::Result<()> {
     let local = User::new()?;
@@ -165,7 +165,7 @@ fn down_stops_all_that_two_first_starts_have_started() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: one claim that timed out ended the scene.
+/// One claim that times out does not end the command.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fail_over_outlasts_a_cluster_that_stalls() -> anyhow::Result<()> {
     let local = std::sync::Arc::new(User::new()?);

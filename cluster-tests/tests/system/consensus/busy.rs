@@ -14,7 +14,7 @@ const WRITES_MIN: u64 = 5;
 /// Buffer size for the CPU load generator. It exceeds every CPU cache, so the load waits for memory as a compiler does.
 const WORK_BYTES: usize = 64 << 20;
 
-// N5
+// guarantee: leader-failover
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn busy_processors_elect_nobody() -> anyhow::Result<()> {

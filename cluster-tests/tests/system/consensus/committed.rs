@@ -1,8 +1,8 @@
 //! A follower stops if the leader lacks entries that the follower has committed. The follower keeps its data, and its
-//! error suggests a remedy that works. // N12
+//! error suggests a remedy that works.
 //!
-//! At commit 1cde42b, such a node either continued with a mixture of both histories, or had its history replaced by a
-//! snapshot.
+//! The node must neither continue with a mixture of both histories, nor let a snapshot replace its own.
+// guarantee: committed-entries-stay
 
 use std::fs;
 use std::path::Path;

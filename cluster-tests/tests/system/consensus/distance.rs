@@ -1,6 +1,7 @@
-//! Tests with high latency between nodes. Cases that need exact timing run in the simulator, on default timers. // N10
+//! Tests with high latency between nodes. Cases that need exact timing run in the simulator, on default timers.
 //!
-//! At commit 1cde42b, a round trip longer than the heartbeat interval of 50 ms stopped all writes.
+//! Writes go on even if a round trip is longer than the heartbeat interval.
+// guarantee: distant-nodes
 
 use std::time::Duration;
 
@@ -137,7 +138,7 @@ async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> 
     Ok(())
 }
 
-// N10 G5
+// guarantee: distant-nodes, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
@@ -151,8 +152,8 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: to detect that its directory is outdated, a starting node asks what its peers last heard from it. The
-// node waited only 300 ms for the answers, but connecting to a distant peer takes longer.
+// To detect that its directory is outdated, a starting node asks what its peers last heard from it. The node must wait
+// long enough to connect to a distant peer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_far_node_learns_that_its_directory_is_outdated() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.
@@ -219,7 +220,7 @@ async fn near_nodes_fail_over_as_fast_as_in_aafc371() -> anyhow::Result<()> {
     Ok(())
 }
 
-// Regression: the leader agreed to hand over to a dead node, then refused all writes and prevented an election.
+// A leader that transferred leadership to a dead node would refuse all writes and prevent an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lead_is_not_moved_to_a_dead_node() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

@@ -1,9 +1,8 @@
 //! A leader that is told to stop hands over leadership. Linearizable reads continue, both on the other nodes and for
 //! clients of the leader.
 //!
-//! Regression: a stopping leader closed its peer port too early to learn from the next leader what was committed. Reads
-//! pending on the old leader then waited for one second, which is longer than after `kill -9`. Also, a node that had
-//! just restarted got its log entries up to two seconds late, which delayed reads on that node.
+//! A stopping leader keeps its peer port open until the next leader tells it what is committed, so that its pending
+//! reads finish. A node that has just restarted gets its log entries at once, so that its reads do not wait.
 
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ fn read_on(
     })
 }
 
-// N4
+// guarantee: graceful-shutdown
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_go_on_while_the_leader_stops() -> anyhow::Result<()> {
     // Each client stays with its node for as long as that node answers.

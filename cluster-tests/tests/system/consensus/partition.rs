@@ -31,7 +31,7 @@ async fn cut_leader(
 }
 
 /// A partitioned leader is replaced, acknowledges nothing more, and follows once it is reconnected.
-// N5 G1 G2
+// guarantee: leader-failover, durable-writes
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result<()> {
     let cluster = start(Options::electing()).await?;
@@ -72,8 +72,8 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     cluster.finish().await
 }
 
-/// Regression: the leader's heartbeats kept its last follower from voting for as long as the cut lasted.
-// N17
+/// The leader's heartbeats must not keep its last follower from voting while the cut lasts.
+// guarantee: connected-majority-serves
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_keeps_one_follower_is_replaced() -> anyhow::Result<()> {
     for size in scale(vec![4, 5], vec![4]) {
@@ -106,7 +106,7 @@ async fn leader_that_keeps_one_follower_is_replaced() -> anyhow::Result<()> {
 }
 
 /// A leader whose outgoing messages are lost is replaced, although it still receives messages from the other nodes.
-// N5
+// guarantee: leader-failover
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
     let cluster = start(Options::electing()).await?;
@@ -119,7 +119,7 @@ async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// N5
+// guarantee: leader-failover
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
@@ -143,7 +143,7 @@ async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
 }
 
 /// If one direction of one link is cut, the cluster continues, whichever node leads.
-// N5
+// guarantee: leader-failover
 #[tokio::test(flavor = "multi_thread")]
 async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
     let cluster = start(Options::electing()).await?;
@@ -202,7 +202,7 @@ async fn writes(state: &State, object: i64, key: &str) -> anyhow::Result<Percent
 }
 
 /// Writers continue while each leader is cut off in turn. No acknowledged write is lost or applied twice.
-// G1 G4
+// guarantee: durable-writes, exactly-once
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {
     let cluster = start(Options::electing()).await?;

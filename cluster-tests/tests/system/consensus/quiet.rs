@@ -1,7 +1,7 @@
 //! An idle cluster uses little CPU, even with one follower down.
 //!
-//! Regression: openraft 0.10 awaits its back-off inside the request stream. If the transport fails before reading that
-//! stream, the back-off never runs and the call is retried at once. With one follower down, this took 0.8 of a core.
+//! openraft 0.10 awaits its back-off inside the request stream. If the transport failed before reading that stream, the
+//! back-off would never run, and retries to a stopped follower would take most of a core.
 
 use std::process::Command;
 use std::time::Duration;
@@ -47,8 +47,8 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: sled's flusher synced twice a second. This test avoids [`Cluster`], whose open session makes the leader
-/// write occasional clock ticks to the log.
+/// sled's flusher must not sync while nothing is written. This test avoids [`Cluster`], whose open session makes the
+/// leader write occasional clock ticks to the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_clients_does_not_sync() -> anyhow::Result<()> {
     if !has_strace() {

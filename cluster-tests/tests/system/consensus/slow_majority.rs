@@ -1,4 +1,5 @@
-//! Followers with very slow disks answer no heartbeats for seconds, but they are not cut off. // G1 N17
+//! Followers with very slow disks answer no heartbeats for seconds, but they are not cut off.
+// guarantee: durable-writes, connected-majority-serves
 
 use std::time::{Duration, Instant};
 

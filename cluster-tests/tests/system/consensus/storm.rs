@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{Chaos, Cluster, Options, millis};
 use crate::quick::state::races;
 use crate::system::{leases, locks, objects, state, stm};
 
-// G4 S4 C4 C7 L4 P3 T2 W1
+// guarantee: exactly-once, create-once
 #[tokio::test(flavor = "multi_thread")]
 async fn all_workloads_keep_their_promises_while_leaders_die() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);

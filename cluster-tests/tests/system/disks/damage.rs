@@ -1,7 +1,8 @@
 //! Damages each file of a stopped node at a random place. The node must then either have everything it acknowledged, or
-//! name the damaged file and say what to do. It never starts with missing or wrong data. // N1
+//! name the damaged file and say what to do. It never starts with missing or wrong data.
 //!
-//! Regression: after one flipped bit in the log, only 786 of 1,000 acknowledged writes were left.
+//! In particular, a flipped bit in the log must not silently drop the writes after it.
+// guarantee: cluster-identity
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The body of a stored object is corrupted on one node's disk. That node refuses only the reads of that body, never
 //! sends the bad copy in a snapshot, and fetches a good copy. The other nodes still serve the body.
 //!
-//! Regressions: each read of a damaged body stopped the node, even after a restart, and the error named neither the
-//! object nor the file. One damaged body also made every backup fail, although other nodes had a good copy.
+//! Reading a damaged body does not stop the node, and the error names the object and the file. A backup succeeds as
+//! long as another node has a good copy.
 
 use std::path::{Path, PathBuf};
 

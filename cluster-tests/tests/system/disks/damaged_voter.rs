@@ -1,8 +1,8 @@
 //! Three nodes are stopped. One gets a damaged file, and another lacks the latest writes. No acknowledged write may be
-//! lost, either while those two nodes run alone or after the third node returns. // N1, N3
+//! lost, either while those two nodes run alone or after the third node returns.
 //!
-//! Regression: the damaged node and the lagging node formed a quorum and elected a leader. The intact third node was
-//! then truncated to 141 of 200 values.
+//! If the damaged node and the lagging node elected a leader, it would truncate the log of the intact third node.
+// guarantee: cluster-identity, nodes-catch-up
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

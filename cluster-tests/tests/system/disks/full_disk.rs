@@ -1,4 +1,5 @@
-//! No permitted call can bring down a cluster on small disks, and a node can start on a completely full disk. // G9
+//! No permitted call can bring down a cluster on small disks, and a node can start on a completely full disk.
+// guarantee: bounded-resources
 
 use std::fs::File;
 
@@ -90,7 +91,7 @@ async fn wait_for_ballast(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait("the ballast is allocated", is_whole).await
 }
 
-/// Regression: after `DISK_FULL`, 20 overwrites used up the disk space kept in reserve, and all nodes stopped.
+/// After `DISK_FULL`, overwrites must not use up the disk space that is kept in reserve.
 #[tokio::test(flavor = "multi_thread")]
 async fn overwrites_leave_room_for_masters_and_deletes() -> anyhow::Result<()> {
     let Some((disks, cluster)) = start(scale(3, 1)).await? else { return Ok(()) };
@@ -125,7 +126,7 @@ async fn overwrites_leave_room_for_masters_and_deletes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: no node could start on a completely full disk, so nothing could be deleted.
+/// A node must start on a completely full disk, or nothing could be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
     let Some((disks, cluster)) = start(1).await? else { return Ok(()) };
@@ -155,7 +156,8 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Every overwrite adds to the pages of the state, so only a rewrite limits the disk and the time to start. // N14
+/// Every overwrite adds to the pages of the state, so only a rewrite limits the disk and the time to start.
+// guarantee: reserved-disk-space
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_overwrites_take_a_limited_space() -> anyhow::Result<()> {
     /// The size above which the node rewrites a state of three values, rounded up.
@@ -183,7 +185,7 @@ async fn endless_overwrites_take_a_limited_space() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: the log was never purged if the node restarted after every 100 MB of writes.
+/// The log is purged even if no single run of the node writes as much as the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {
     /// Maximum log size: 128 MiB kept before the snapshot that the node starts from, plus an 8 MiB file at each end.

@@ -1,7 +1,8 @@
 //! Tests hung disks, and disks without free inodes: which node leads, what keeps working, and how the problem is
-//! reported. // N9
+//! reported.
 //!
 //! A disk hangs here as if its controller were stuck: every write and sync blocks until the file system is thawed.
+// guarantee: disk-faults-are-contained
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -110,8 +111,7 @@ impl Writer {
     }
 }
 
-// Regression: the leader stayed leader while its disk hung, and was reported as healthy. Once 64 MiB were waiting for
-// the disk, writes went unanswered.
+// A leader whose disk hangs must neither stay leader nor be reported as healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
@@ -157,7 +157,8 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
         tokio::time::sleep(millis(timed(0, 100))).await;
     }
-    // W1: n1 must end its watches. Otherwise a client that waits for a grant through n1 would never hear of the grant.
+    // n1 must end its watches. Otherwise a client that waits for a grant through n1 would never hear of the grant.
+    // guarantee: ordered-watches
     let has_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
     cluster.wait("n1 ends its watches", has_ended).await?;
     drop(frozen);
@@ -233,7 +234,7 @@ fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
     Ok(ballast)
 }
 
-// Regression: a node without free inodes stopped, and reported a lack of disk space instead.
+// A node without free inodes keeps running, and does not report a lack of bytes instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };

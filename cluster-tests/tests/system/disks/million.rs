@@ -1,5 +1,6 @@
 //! The cost of a million keys: memory, disk, restart time, and the effect on writers when a node joins or catches up
-//! from far behind. // N3
+//! from far behind.
+// guarantee: nodes-catch-up
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

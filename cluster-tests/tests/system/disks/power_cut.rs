@@ -1,10 +1,11 @@
 //! The power of all nodes is cut at once, repeatedly and under load. Every acknowledged write survives, and so does
-//! every stored object with its body. // G1, N3, P2
+//! every stored object with its body.
 //!
 //! Each node has its own ext4 or XFS, which is shut down without a log flush. Unsynced data is lost, as after a power
 //! cut. Snapshots and purges are frequent, and some cuts happen while or just after a follower receives a snapshot.
 //!
 //! With the syncs switched off, the same rounds must show a loss: a missing write, or a node that refuses its files.
+// guarantee: durable-writes
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -59,7 +60,7 @@ async fn acknowledged_writes_survive_power_cuts_on_xfs() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a proof: it checks the test above, not the program"]
+#[ignore = "it checks the test above, so scripts/dev/full-size runs it"]
 async fn without_syncs_the_same_cuts_show_a_loss() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
     let cuts = scale(20, 4);

@@ -1,5 +1,6 @@
 //! Tests a full quota and a full disk. Writes that grow the state (*growth*) are refused with the reason and the sizes.
-//! Masters keep their leases and claims. Space is reclaimed without an operator. // G9
+//! Masters keep their leases and claims. Space is reclaimed without an operator.
+// guarantee: bounded-resources
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -310,7 +311,7 @@ async fn on_a_full_disk_masters_live_and_growth_waits_for_room() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// Regression: deleted data kept its disk space until the node was restarted.
+/// Deleted data gives its disk space back without a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
     let values = scale(2_000, 400);

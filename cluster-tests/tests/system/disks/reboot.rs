@@ -1,5 +1,6 @@
 //! A node recognises its data directory after a reboot. A reboot can change both the disk's device number and the
-//! directory's inode number. // N1
+//! directory's inode number.
+// guarantee: cluster-identity
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

@@ -1,8 +1,9 @@
 //! If a cluster's only data directory has minor damage, `--salvage` saves everything except the damaged data. Without
-//! that flag, no data is discarded. // N6, N12
+//! that flag, no data is discarded.
 //!
-//! Regressions: one flipped bit in an old log entry made the node's start, `recover` and `backup --data-dir` all fail.
-//! One damaged object body made `recover` refuse the whole state.
+//! A flipped bit in an old log entry does not prevent a start, `recover` or `backup --data-dir`. One damaged body does
+//! not make `recover` refuse the whole state.
+// guarantee: safe-restore, committed-entries-stay
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! What a slow disk may cost: the time of writes, but neither reads nor memory. // N9 G9
+//! What a slow disk may cost: the time of writes, but neither reads nor memory.
+// guarantee: disk-faults-are-contained, bounded-resources
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ const OBJECT_MIB: usize = 8;
 /// How much a backlog may add to a node's memory, in MiB.
 const GROWTH_MIB_MAX: u64 = 32;
 
-// Regression: a follower answered a heartbeat only after its earlier syncs.
+// A follower answers a heartbeat without waiting for its earlier syncs.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_and_readiness_do_not_wait_for_syncs() -> anyhow::Result<()> {
     let (syncs, cluster) = SlowSyncs::start(Options::default()).await?;
@@ -54,7 +55,7 @@ async fn reads_and_readiness_do_not_wait_for_syncs() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// N11
+// guarantee: one-health-verdict
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_does_not_count_on_a_follower_whose_log_hangs() -> anyhow::Result<()> {
     let (syncs, cluster) = SlowSyncs::start(Options::default()).await?;

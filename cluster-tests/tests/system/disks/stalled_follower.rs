@@ -1,7 +1,8 @@
-//! While writes continue, a follower's disk stalls for longer than the leader waits for an answer. // N3 G9
+//! While writes continue, a follower's disk stalls for longer than the leader waits for an answer.
 //!
-//! Regression at commit 1cde42b: the leader replaced a replication stream, but the old stream kept consuming the new
-//! stream's entries. The follower exited with "entry 240 does not follow the log", or the leader stopped purging.
+//! When the leader replaces a replication stream, the old stream must not consume the new one's entries. Otherwise the
+//! follower would find a gap in its log, or the leader would stop purging.
+// guarantee: nodes-catch-up, bounded-resources
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Concurrent writes share one disk sync of the log. With 256 writers, the leader syncs at most once per 20
-//! acknowledged writes. The number of syncs comes from the leader's own counter. // G1
+//! acknowledged writes. The number of syncs comes from the leader's own counter.
+// guarantee: durable-writes
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

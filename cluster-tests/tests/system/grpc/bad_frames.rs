@@ -1,5 +1,6 @@
 //! Sends malformed frames to the client and peer ports of every node. The node must close the connection or fail the
-//! call, change no state, and stay healthy. // G11
+//! call, change no state, and stay healthy.
+// guarantee: checked-input
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;

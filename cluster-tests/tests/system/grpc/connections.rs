@@ -1,8 +1,8 @@
 //! A flood of connections cannot bring a node down. The node has the usual limit of 1,024 file descriptors. It closes
 //! connections that send nothing or exceed its connection limit, stays the leader, and keeps storing writes.
 //!
-//! Regression: 1,024 idle connections used up all descriptors, and the accept loop spun on EMFILE. A value above 128
-//! KiB needs its own file, which the node could not open. The node then exited with advice about disk space.
+//! Idle connections must not use up all descriptors: the accept loop would spin on EMFILE, and the node could not open
+//! the file that a value above 128 KiB needs.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! While there is no leader, a node queues (*holds*) calls, and executes them once there is a leader again. The node
-//! limits the number of calls per connection, and the total size of the held calls. // G3, G9
+//! limits the number of calls per connection, and the total size of the held calls.
+// guarantee: any-node-serves, bounded-resources
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

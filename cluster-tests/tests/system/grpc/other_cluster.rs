@@ -1,4 +1,5 @@
-//! Two clusters use the same ids for different things. A client of one cluster must not affect the other. // G4, G5
+//! Two clusters use the same ids for different things. A client of one cluster must not affect the other.
+// guarantee: exactly-once, three-outcomes
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

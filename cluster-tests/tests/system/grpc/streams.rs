@@ -1,7 +1,8 @@
-//! The streams of one connection do not block each other. // G9
+//! The streams of one connection do not block each other.
 //!
-//! Regression: a node left the requests of waiting calls unread, and they filled the connection's flow-control window.
-//! A Rust client that left four response streams unread filled the window in the other direction.
+//! Neither the requests of waiting calls nor the response streams that a client leaves unread may fill the connection's
+//! flow-control window.
+// guarantee: bounded-resources
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Nodes must refuse malformed requests, requests in other key-value stores' styles, and requests that other web sites
-//! make. A refused request must not change the state. // H1 H2
+//! make. A refused request must not change the state.
+// guarantee: http-matches-openapi, no-cross-site-access
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};

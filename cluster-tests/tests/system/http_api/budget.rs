@@ -1,6 +1,7 @@
-//! Requests and answers in flight share one budget, which follows the memory limit. // H4
+//! Requests and answers in flight share one budget, which follows the memory limit.
 //!
-//! Regression: 400 PUTs of 1 MiB took 511 MiB, and one write that woke 4,000 polls cost the leader its term.
+//! Hundreds of large PUTs stay within the memory limit, and a write that wakes thousands of polls causes no election.
+// guarantee: requests-are-isolated
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

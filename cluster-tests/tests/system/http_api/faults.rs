@@ -1,4 +1,5 @@
-//! Tests the HTTP API with a lost quorum, a new leader, a restart, a restore, and a node of an older release. // H1 G5
+//! Tests the HTTP API with a lost quorum, a new leader, a restart, a restore, and a node of an older release.
+// guarantee: http-matches-openapi, three-outcomes
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};

@@ -71,7 +71,7 @@ pub(super) async fn follows_the_lock(cluster: &Cluster, caller: &Caller) -> anyh
     Ok(())
 }
 
-/// Regression: the holder was marked as down, and lost its sessions, when the node of its check restarted.
+/// The holder stays up, and keeps its sessions, when the node of its check restarts.
 async fn outlasts_a_restart(cluster: &Cluster, proxy: &Haproxy) -> anyhow::Result<()> {
     let downs = proxy.number("db,a", "chkdown").context("no statistics")?;
     let follower = cluster.follower().await?;

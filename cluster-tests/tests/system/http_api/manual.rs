@@ -1,4 +1,5 @@
-//! The commands, the script and the HAProxy backend in docs/guides/http.md work as that page says. // H1
+//! The commands, the script and the HAProxy backend in docs/guides/http.md work as that page says.
+// guarantee: http-matches-openapi
 
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -161,7 +162,7 @@ async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: the script ended with 504 when a proxy's timeout ended its wait.
+/// The script goes on when a proxy's timeout ends its wait with 504.
 async fn behind_a_proxy(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let port = ports::reserve(1)?.remove(0);
     let (endpoint, node) = (port.address(), &caller.endpoint);

@@ -1,4 +1,5 @@
-//! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
+//! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy and Prometheus, and with bad input.
+// guarantee: http-matches-openapi, no-cross-site-access
 
 mod bad_input;
 mod budget;

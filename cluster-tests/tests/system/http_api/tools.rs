@@ -1,4 +1,5 @@
-//! curl, Python and Prometheus verify a node's TLS certificate and use the files from `holdfast clients`. // A2 A4
+//! curl, Python and Prometheus verify a node's TLS certificate and use the files from `holdfast clients`.
+// guarantee: single-use-join, no-leaked-secrets
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, Options, Prometheus, holdfast, released};

@@ -1,4 +1,5 @@
-//! Tests requests that wait for a change or a lock, how such requests end, and connections that stay open. // H1
+//! Tests requests that wait for a change or a lock, how such requests end, and connections that stay open.
+// guarantee: http-matches-openapi
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -134,7 +135,8 @@ fn one_connection(caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-// H4: 256 waiting requests took all places of their connection, so a renewal on it came too late.
+// 256 waiting requests took all places of their connection, so a renewal on it came too late.
+// guarantee: requests-are-isolated
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_requests_leave_their_connection_free() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -153,7 +155,7 @@ async fn waiting_requests_leave_their_connection_free() -> anyhow::Result<()> {
     cluster.check()
 }
 
-// Regression: the lock went to such a waiter, and stayed there for its whole ttl.
+// A lock that went to a vanished waiter would stay there for its whole ttl.
 #[test]
 fn a_waiter_whose_machine_is_off_leaves_the_queue() -> anyhow::Result<()> {
     machines::test(2, async |site| {
@@ -182,7 +184,7 @@ fn a_waiter_whose_machine_is_off_leaves_the_queue() -> anyhow::Result<()> {
     })
 }
 
-// A5
+// guarantee: credentials-own-their-sessions
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;

@@ -1,6 +1,7 @@
-//! No path of either port serves a web site, apart from the probes and the metrics. // H2
+//! No path of either port serves a web site, apart from the probes and the metrics.
 //!
-//! Regression: the gRPC paths took HTTP/1.1 with any content type and host, so a page could remove a member.
+//! This includes the gRPC paths: if they took HTTP/1.1 with any content type and host, a page could remove a member.
+// guarantee: no-cross-site-access
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, NodeProcess, Options, http, ports, released, report};

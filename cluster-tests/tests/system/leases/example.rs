@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 /// Long enough for a master on a busy machine to keep its lease.
 const TTL: Duration = Duration::from_secs(6);
 
-// C4 C9 S8
+// guarantee: lost-claims-are-reported, fenced-writes
 #[tokio::test(flavor = "multi_thread")]
 async fn no_unit_is_skipped_or_done_twice() -> anyhow::Result<()> {
     let mut site = Site::start(millis(20), TTL).await?;
@@ -41,7 +41,7 @@ async fn no_unit_is_skipped_or_done_twice() -> anyhow::Result<()> {
     Ok(())
 }
 
-// C9
+// guarantee: lost-claims-are-reported
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_owner_that_writes_nothing_stops_by_its_next_renewal() -> anyhow::Result<()> {
     let mut site = Site::start(LONG_TTL, TTL).await?;

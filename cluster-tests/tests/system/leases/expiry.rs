@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{
 /// Maximum time from the expiry of a dead master's lease until other masters own all of its change sources.
 const TAKE_OVER_MAX: Duration = millis(350);
 
-// M4 M7 C4 C5 C6
+// guarantee: expiry-is-final, prompt-takeover
 #[tokio::test(flavor = "multi_thread")]
 async fn heir_of_a_killed_master_holds_all_after_the_lease() -> anyhow::Result<()> {
     let count = timed(100, 10);
@@ -54,7 +54,7 @@ async fn heir_of_a_killed_master_holds_all_after_the_lease() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// M5 S8 C5
+// guarantee: holder-knows-first, fenced-writes
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -102,7 +102,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// M5 C4
+// guarantee: holder-knows-first, one-owner
 #[tokio::test(flavor = "multi_thread")]
 async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let ttl = lasting(Duration::from_secs(2));
@@ -151,7 +151,7 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
 }
 
 /// Delays a plain renewal call, and checks the cluster's answer when it arrives.
-// M3
+// guarantee: one-lease-per-master
 #[tokio::test(flavor = "multi_thread")]
 async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
@@ -190,7 +190,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
 }
 
 /// Delays a holder's renewal requests, and then their answers.
-// M3 M5
+// guarantee: one-lease-per-master, holder-knows-first
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
     let ttl = lasting(Duration::from_secs(1));

@@ -25,7 +25,7 @@ fn ttl() -> Duration {
     timed(Duration::from_secs(60), LONG_TTL)
 }
 
-// M6
+// guarantee: lease-grace
 #[tokio::test(flavor = "multi_thread")]
 async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<()> {
     let grace = lasting(Duration::from_secs(1));
@@ -62,7 +62,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// M6 N4
+// guarantee: lease-grace, graceful-shutdown
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Result<()> {
     // The grace period must outlast an election.
@@ -88,7 +88,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
     cluster.finish().await
 }
 
-// M6
+// guarantee: lease-grace
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()> {
     let grace = lasting(Duration::from_secs(2));
@@ -115,7 +115,7 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// M5 M6 C4
+// guarantee: holder-knows-first, lease-grace
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let grace = lasting(Duration::from_secs(1));
@@ -168,7 +168,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// G9 G11
+// guarantee: bounded-resources, checked-input
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_4096_attached_leases_and_no_more() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

@@ -18,7 +18,7 @@ const MEMBERS: usize = 4;
 type Owner = Option<(i64, u64)>;
 
 /// Tracks the owner of each group of change sources, from the changes that a watch reports.
-// C7 C4 C5 W1
+// guarantee: groups-move-together, one-owner
 struct Seen {
     members: BTreeMap<String, BTreeSet<i64>>,
     /// The owner of each group. `tokens` has the highest token that each group has had.
@@ -69,7 +69,7 @@ async fn read(mut watch: Watch, mut seen: Seen, last: i64) -> anyhow::Result<See
     }
 }
 
-// C7 C4 C5 M7
+// guarantee: groups-move-together, one-owner
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);

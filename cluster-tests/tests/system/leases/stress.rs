@@ -29,7 +29,7 @@ const MASTERS: usize = 3;
 /// The number of faults in a run. One kills the leader, and the others stall connections.
 const FAULTS: u32 = 6;
 
-// C4 C8 G13
+// guarantee: clean-cancellation, no-late-write
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_believe_only_what_the_cluster_holds() -> anyhow::Result<()> {
     let cluster =

@@ -68,7 +68,7 @@ impl Shell {
     }
 }
 
-// Regression: after Ctrl-C, the script continued with its next command.
+// After Ctrl-C, the calling script must not continue with its next command.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_reads_the_terminal_and_obeys_its_keys() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -93,7 +93,7 @@ async fn command_reads_the_terminal_and_obeys_its_keys() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L4 L5
+// guarantee: lock-capacity, visible-lock-holders
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

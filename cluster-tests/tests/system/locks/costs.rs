@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::quick::locks::named::{enqueue, granted, lasting_lock};
 use crate::quick::state::watch::{next_changes, open};
 
-// L1 W1
+// guarantee: lock-slots, ordered-watches
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn waiters_and_watches_cost_others_nothing() -> anyhow::Result<()> {
@@ -101,7 +101,7 @@ async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<
     Ok(share)
 }
 
-// L1 W1
+// guarantee: lock-slots, ordered-watches
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_is_sent_only_its_own_grant() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -129,7 +129,7 @@ async fn waiter_is_sent_only_its_own_grant() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: locking and unlocking took five writes, because each lease opened and closed a session.
+/// A lease does not open and close a session of its own, which would take two more writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_and_unlock_are_three_writes() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

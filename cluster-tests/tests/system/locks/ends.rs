@@ -17,7 +17,7 @@ fn lock_command(cluster: &Cluster, line: &str) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-// L1
+// guarantee: lock-slots
 #[tokio::test(flavor = "multi_thread")]
 async fn positive_wait_bounds_reaching_the_cluster() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -53,7 +53,7 @@ async fn positive_wait_bounds_reaching_the_cluster() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L3 L6
+// guarantee: lost-locks-are-reported
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_learns_of_a_release_by_its_token() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default()).await?;

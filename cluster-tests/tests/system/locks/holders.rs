@@ -102,7 +102,7 @@ fn most_at_once(ran: &BTreeMap<u64, Ran>) -> usize {
     ran.values().map(|r| at(r.from + 0.001)).max().unwrap_or(0)
 }
 
-// L1 L2
+// guarantee: lock-slots, fenced-locks
 #[tokio::test(flavor = "multi_thread")]
 async fn held_lock_is_shown_and_fences_writes() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -132,7 +132,7 @@ async fn held_lock_is_shown_and_fences_writes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1 L3
+// guarantee: lock-slots, lost-locks-are-reported
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -161,7 +161,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1
+// guarantee: lock-slots
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -182,7 +182,8 @@ async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-// L1 regression: a cancelled waiter stayed in the queue, got the lock, and held it until its lease expired.
+// A cancelled waiter that stayed in the queue would get the lock, and hold it until its lease expires.
+// guarantee: lock-slots
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -200,7 +201,8 @@ async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1 regression: releasing one lock from the command line closed the holder's lease, which freed its other locks too.
+// Releasing one lock from the command line does not close the holder's lease.
+// guarantee: lock-slots
 #[tokio::test(flavor = "multi_thread")]
 async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -215,7 +217,7 @@ async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<
     cluster.finish().await
 }
 
-// L1
+// guarantee: lock-slots
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
@@ -243,7 +245,7 @@ async fn watch_reports_each_grant_and_release_across_a_leader_kill() -> anyhow::
     cluster.finish().await
 }
 
-// M6
+// guarantee: lease-grace
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_with_a_grace_is_free_long_before_its_ttl() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
@@ -283,7 +285,7 @@ const FATES: [Fate; 7] = [
     Fate::KilledWithGrace,
 ];
 
-// L3 M5 M7
+// guarantee: lost-locks-are-reported, holder-knows-first
 #[tokio::test(flavor = "multi_thread")]
 async fn next_command_starts_but_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
@@ -360,7 +362,7 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
 }
 
 /// Holders and nodes are both killed, frozen and cut off.
-// L1 L2 L3
+// guarantee: lock-slots, fenced-locks
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
     let cluster =

@@ -35,7 +35,7 @@ struct Storm {
     is_over: AtomicBool,
 }
 
-// L2 L4
+// guarantee: fenced-locks, lock-capacity
 #[tokio::test(flavor = "multi_thread")]
 async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);

@@ -1,7 +1,7 @@
 //! Even if three nodes are started with default peer addresses, an acknowledged write is on a majority of machines.
 //!
-//! At commit ea948bb, every node's peer address defaulted to loopback. The leader therefore connected to itself, and
-//! counted its own answers as those of both other nodes.
+//! If every peer address is loopback, the leader connects to itself. It must not count its own answers as those of the
+//! other nodes.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{machines, scale};

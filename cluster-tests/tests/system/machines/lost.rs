@@ -5,7 +5,7 @@ use holdfast_cluster_tests::{HANG, machines, millis, scale, wait_for};
 
 use super::{all_there, client_of, leader, peer_addr, start, voters, write};
 
-// N9
+// guarantee: disk-faults-are-contained
 #[test]
 fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Result<()> {
     // Use five machines, so that the three remaining followers are a majority and could wrongly depose the new leader.

@@ -1,5 +1,6 @@
 //! Runs every maintenance operation on a live cluster, while programs write, watch, hold a lock and wait for a lock.
-//! The programs notice nothing but latency. // N2, N3, N4, N6
+//! The programs notice nothing but latency.
+// guarantee: safe-membership-changes, graceful-shutdown
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! A node whose data directory was rolled back to an older copy does not count towards a majority.
 //!
-//! Regression at commit ea948bb: a node was started on an older copy with `--moved`, as the docs advised for a restored
-//! disk. That node helped to elect another node that had been down, and all 200 acknowledged writes were lost.
+//! Even with `--moved`, a node on an older copy must not help to elect a node that lacks acknowledged writes.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{copy_dir, machines, scale};

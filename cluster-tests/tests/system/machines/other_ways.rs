@@ -13,7 +13,7 @@ use super::three_machines::add_units;
 pub(super) const ADMIN: &str = "/var/lib/holdfast/admin.credential";
 const SERVICE: &str = "Join lines under systemd";
 
-// A1 A2
+// guarantee: secure-by-default, single-use-join
 #[test]
 fn three_commands_make_a_cluster_and_one_line_adds_a_machine() -> anyhow::Result<()> {
     machines::test(5, async |site| {
@@ -73,7 +73,7 @@ fn without_tls_a_node_joins_by_the_address_of_a_member() -> anyhow::Result<()> {
     })
 }
 
-// A1
+// guarantee: secure-by-default
 #[test]
 fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result<()> {
     machines::test(2, async |site| {

@@ -1,4 +1,5 @@
-//! Recovers from a disaster exactly as docs/operating/backups.md says. Then a majority of the old cluster comes back. // N6
+//! Recovers from a disaster exactly as docs/operating/backups.md says. Then a majority of the old cluster comes back.
+// guarantee: safe-restore
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
@@ -71,7 +72,7 @@ async fn recover_and_restore(site: &Site, way: Way) -> anyhow::Result<()> {
     on_all(site, everywhere)?;
     let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
     run(first, &format!("{export}{restore}rm -r /var/lib/holdfast/*"))?;
-    // Regression: after root had run the restore, the service's user could not open the restored files.
+    // The service's user can open the restored files, even if root runs the restore.
     let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
     ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
     run(first, start)?;

@@ -1,5 +1,6 @@
 //! Checks that the commands and the unit file in docs/start/three-machines.md create a working cluster, and the
-//! README's short form of them too. // A6
+//! README's short form of them too.
+// guarantee: one-cluster-per-seed
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};

@@ -1,4 +1,5 @@
-//! All nodes eventually list the same cluster events, such as joins, without duplicates and across restarts. // H3
+//! All nodes eventually list the same cluster events, such as joins, without duplicates and across restarts.
+// guarantee: status-without-quorum
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, Options, http};

@@ -1,7 +1,6 @@
 //! A node serves and exits normally when its output is not read.
 //!
-//! Regression: if an output pipe was closed, the node exited with code 70 (or 0, for stdout). If a pipe was full, the
-//! node hung, even after SIGTERM.
+//! A closed output pipe does not end the node, and a full one does not keep it from serving or stopping.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};

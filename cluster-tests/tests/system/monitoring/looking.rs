@@ -1,6 +1,7 @@
-//! No status, scrape or list runs on the threads of Raft or of the client port. // N15
+//! No status, scrape or list runs on the threads of Raft or of the client port.
 //!
-//! Regression: `holdfast status` stopped a cluster with 100,000 owned change sources for seconds.
+//! At full size, `holdfast status` runs against 100,000 owned change sources.
+// guarantee: monitoring-never-blocks
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,7 @@
-//! Tests the status page of real nodes: what each role sees, and what the page still shows without a quorum. // H3 A3
+//! Tests the status page of real nodes: what each role sees, and what the page still shows without a quorum.
 //!
 //! `scripts/dev/test-page` tests the page in a browser.
+// guarantee: status-without-quorum, roles-on-every-call
 
 use std::process::Command;
 

@@ -1,5 +1,6 @@
 //! If a node cannot reach a leader, its `/readyz` must report the problem and the cause within one election timeout.
-//! `/livez` only says whether the process is alive. // N5, G3
+//! `/livez` only says whether the process is alive.
+// guarantee: leader-failover, any-node-serves
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -179,7 +180,7 @@ fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()>
     Ok(())
 }
 
-/// Regression: `members invite` right after `systemctl start` failed, as the admin's credential file was not there yet.
+/// `members invite` needs the admin's credential file, and may run right after `systemctl start`.
 #[test]
 fn a_new_cluster_has_its_admin_when_its_unit_has_started() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);

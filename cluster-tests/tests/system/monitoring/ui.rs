@@ -1,4 +1,5 @@
-//! `holdfast ui` serves a secured cluster's page to one browser, and to no other user of the machine. // H2 H3 A4
+//! `holdfast ui` serves a secured cluster's page to one browser, and to no other user of the machine.
+// guarantee: no-cross-site-access, status-without-quorum
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

@@ -1,5 +1,6 @@
 //! The power is cut while processes save trees of objects into a file-based store. Afterwards every acknowledged tree
-//! must exist, and no tree may be incomplete. // P1 P3
+//! must exist, and no tree may be incomplete.
+// guarantee: unique-object-ids, atomic-saves
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -66,7 +66,7 @@ fn of(first: Listed, rest: Vec<Listed>) -> impl Iterator<Item = Id> {
     std::iter::once(first).chain(rest).map(|listed| listed.id)
 }
 
-// P6
+// guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_outlives_its_node_before_the_first_record() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;
@@ -82,7 +82,7 @@ async fn listing_outlives_its_node_before_the_first_record() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// P2 P6
+// guarantee: store-operations, unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;
@@ -94,7 +94,8 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: the listing must fail. Starting over would repeat records, and resuming needs a revision that is gone.
+// The listing must fail. Starting over would repeat records, and resuming needs a revision that is gone.
+// guarantee: store-operations, unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

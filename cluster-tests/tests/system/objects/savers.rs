@@ -11,7 +11,7 @@ use holdfast_cluster_tests::saver::{self, SaverProcess};
 use holdfast_cluster_tests::{Chaos, Cluster, HANG, Options, millis, report, scale};
 use tokio::sync::watch;
 
-// P1 P3
+// guarantee: unique-object-ids, atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
@@ -40,7 +40,7 @@ pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<
     Ok(())
 }
 
-// P1 P3
+// guarantee: unique-object-ids, atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn savers_in_a_directory() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;

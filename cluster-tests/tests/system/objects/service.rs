@@ -187,7 +187,7 @@ fn refused<T: std::fmt::Debug>(answer: Answer<T>, expected: &str) -> anyhow::Res
     Ok(())
 }
 
-// P1 P2 G3
+// guarantee: unique-object-ids, store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_saved_on_one_node_is_loaded_on_another() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -214,12 +214,12 @@ async fn what_is_saved_on_one_node_is_loaded_on_another() -> anyhow::Result<()> 
     let request = v1::LeaseIdsRequest { context, count: 5, ..Default::default() };
     let first = caller.raw.objects.lease_ids(request.clone()).await?.into_inner().first_id;
     ensure!(caller.raw.objects.lease_ids(request).await?.into_inner().first_id == first);
-    ensure!(caller.lease(1).await? == first + 5, "P1: the block is somebody's");
+    ensure!(caller.lease(1).await? == first + 5, "the block is somebody's");
     cluster.same_state().await?;
     cluster.finish().await
 }
 
-// P3
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -263,7 +263,7 @@ async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P2 G9
+// guarantee: store-operations, bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_are_refused_with_their_numbers() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -305,7 +305,7 @@ async fn limits_are_refused_with_their_numbers() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P2
+// guarantee: store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -347,7 +347,7 @@ async fn a_64_mib_object_makes_new_nodes_grow_by_less_than_half_of_it() -> anyho
     cluster.finish().await
 }
 
-// P2 G1 N3
+// guarantee: durable-writes, nodes-catch-up
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default().with_short_log((60, 10))).await?;
@@ -391,7 +391,7 @@ async fn bodies_outlive_restarts_and_come_with_snapshots() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-// P2
+// guarantee: store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -448,7 +448,7 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
     cluster.finish().await
 }
 
-// W1 P2
+// guarantee: ordered-watches, store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_learn_of_objects() -> anyhow::Result<()> {
     use holdfast_client::{Event, WatchFilter, WatchOptions};
@@ -474,7 +474,7 @@ async fn watchers_learn_of_objects() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P3 G5
+// guarantee: atomic-saves, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_goes_on_over_another_node_when_the_leader_dies() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;

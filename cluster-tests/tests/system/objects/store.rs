@@ -25,7 +25,7 @@ fn store(cluster: &Cluster, namespace: &str) -> ClusterStore {
     ClusterStore::new(ClientConfig { namespace, ..patient(cluster.endpoints()) })
 }
 
-// P3
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
     const BRANCHES: usize = 100;
@@ -100,7 +100,7 @@ pub(crate) async fn reads(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(all)
 }
 
-// P3 G9
+// guarantee: atomic-saves, bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_object_comes_back() -> anyhow::Result<()> {
     let cluster = Cluster::start(scale(3, 1), Options::default()).await?;
@@ -120,7 +120,7 @@ async fn largest_object_comes_back() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P2
+// guarantee: store-operations
 #[tokio::test(flavor = "multi_thread")]
 async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()> {
     let count = scale(100_000, 3_000);
@@ -167,7 +167,7 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// P5 P6
+// guarantee: stores-from-uris, unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Result<()> {
     let closed = ports::reserve(1)?;
@@ -192,7 +192,7 @@ async fn store_that_cannot_be_reached_is_made_at_once_and_named() -> anyhow::Res
     Ok(())
 }
 
-// P6
+// guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()> {
     let outage = scale(Duration::from_secs(20), Duration::from_secs(4));
@@ -256,7 +256,8 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// P3: if the node that receives an upload dies, the upload resumes on another node after the last acknowledged piece.
+// If the node that receives an upload dies, the upload resumes on another node after the last acknowledged piece.
+// guarantee: atomic-saves
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
@@ -284,7 +285,8 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// P1: no id is issued twice, whatever happens to the cluster.
+// No id is issued twice, whatever happens to the cluster.
+// guarantee: unique-object-ids
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default().with_short_log((50, 10))).await?;

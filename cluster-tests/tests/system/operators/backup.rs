@@ -1,5 +1,6 @@
 //! A backup contains all data, and damage to a backup is detected. A restored cluster continues with new ids and
-//! revisions. // N6
+//! revisions.
+// guarantee: safe-restore
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

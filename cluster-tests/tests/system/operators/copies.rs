@@ -1,5 +1,6 @@
 //! A stopped cluster that is copied to new disks serves again. Starting a copy does not harm the original nodes. Disks
-//! that were rolled back are detected. // N1, N12
+//! that were rolled back are detected.
+// guarantee: cluster-identity, committed-entries-stay
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -12,7 +13,7 @@ use holdfast_cluster_tests::{
     skip, slow_elections, store_at, wait_for,
 };
 
-// Regression: the copied nodes never elected a leader. The original nodes then exited, reporting outdated data.
+// The copies must not make the original nodes believe that their data is outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_originals()
 -> anyhow::Result<()> {
@@ -127,7 +128,7 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     cluster.finish().await
 }
 
-// Regression: the signal was lost, and the node ran on.
+// The signal must not get lost in the restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_just_before_the_restart_for_a_fork_stops_the_node() -> anyhow::Result<()> {
     if !has_strace() {
@@ -161,7 +162,7 @@ async fn move_node(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
     cluster.start_node_with(index, &["--moved".to_owned()])
 }
 
-// Regression: two nodes were wrongly let back in: one whose HEARD file was deleted, and a rolled-back leader.
+// Neither deleting the file HEARD nor having been the leader lets an outdated node back in.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

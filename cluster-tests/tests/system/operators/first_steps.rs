@@ -1,5 +1,6 @@
 //! Tests nodes that a systemd unit starts: what probes and the service manager see, and what happens to a member that
-//! has lost its disk or its address. // N1 N10
+//! has lost its disk or its address.
+// guarantee: cluster-identity, distant-nodes
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;

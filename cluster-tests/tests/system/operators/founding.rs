@@ -1,4 +1,5 @@
-//! A cluster is founded once, by a dedicated command. Starting a node never founds one. // N1
+//! A cluster is founded once, by a dedicated command. Starting a node never founds one.
+// guarantee: cluster-identity
 
 use std::fs;
 

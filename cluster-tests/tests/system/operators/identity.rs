@@ -1,5 +1,6 @@
 //! A data directory belongs to one node of one cluster, in one location, and is used by one process. Anything else is
-//! refused with advice on what to do. // N1
+//! refused with advice on what to do.
+// guarantee: cluster-identity
 
 use std::path::Path;
 use std::time::Duration;
@@ -170,7 +171,7 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: to find the leader, the node asked only the members listed in its directory, and waited forever.
+// The members that the node's directory lists are all gone, so the node must find the leader through others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moved_directory_goes_on_after_all_other_members_were_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -237,7 +238,7 @@ async fn a_node_that_came_back_on_another_client_port_is_no_copy() -> anyhow::Re
     cluster.finish().await
 }
 
-// G11
+// guarantee: checked-input
 #[test]
 fn a_read_only_file_system_is_named() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };

@@ -1,6 +1,6 @@
 //! Root leaves no files that a node's user cannot read, and an unreadable file is not called damaged.
 //!
-//! Regression: after one `serve --new-admin` as root, the service advised to discard the only copy of the data.
+//! For example, the service still starts after root has run `serve --new-admin`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};

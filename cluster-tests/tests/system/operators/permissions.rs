@@ -1,5 +1,5 @@
-//! Only the user who runs a node can access its files. Regression at commit 1cde42b: if another user owned the volume's
-//! top directory, every user could read the Raft log, which contains the CA's private key.
+//! Only the user who runs a node can access its files. This holds even if another user owns the volume's top directory,
+//! because the Raft log contains the CA's private key.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};

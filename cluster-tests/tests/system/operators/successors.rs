@@ -1,4 +1,5 @@
-//! After a fork, a recovery or a restore, no second command starts under a lock whose old holder may run. // N6, L3
+//! After a fork, a recovery or a restore, no second command starts under a lock whose old holder may run.
+// guarantee: safe-restore, lost-locks-are-reported
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -23,7 +24,7 @@ enum Way {
     Restore,
 }
 
-// Regression: the successor granted the lock at once, and both commands ran together.
+// If the successor granted the lock at once, both commands would run together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fork_withholds_locks() -> anyhow::Result<()> {
     withholds(Way::Fork).await

@@ -14,7 +14,7 @@ const CLIENTS: usize = 8;
 const KILL_EVERY: Duration = Duration::from_secs(2);
 const DOWN_FOR: Duration = millis(500);
 
-// S3 G4 G5
+// guarantee: exactly-once, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     // Snapshot and purge the log often, so that kills interrupt this work and restarted nodes need a snapshot.
@@ -70,7 +70,7 @@ pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<
 
 /// When many callers compare-and-set one value at once, all but one fail and must retry. The leader lets those callers
 /// retry one after another, so that they conflict less often.
-// S3
+// guarantee: first-writer-wins
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ const VALUE: [u8; 8192] = [7; 8192];
 
 /// A write that leaves the value unchanged bypasses the Raft log, so no result is stored for deduplication. The client
 /// resends the write because the first answer is slow, and the test delays that second attempt.
-// G4 S3
+// guarantee: exactly-once, first-writer-wins
 #[tokio::test(flavor = "multi_thread")]
 async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;

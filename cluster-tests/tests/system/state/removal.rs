@@ -1,4 +1,5 @@
-//! Removal at scale, in a full cluster, and at nodes that lag. // S9 G9
+//! Removal at scale, in a full cluster, and at nodes that lag.
+// guarantee: safe-removal, bounded-resources
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};

@@ -21,7 +21,7 @@ use crate::quick::state::watch::open;
 /// One write as (revision, key, value), either acknowledged to a writer or seen by a watcher.
 type Put = (u64, String, Vec<u8>);
 
-// W1 W2
+// guarantee: ordered-watches, bounded-watch-history
 #[tokio::test(flavor = "multi_thread")]
 async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
@@ -129,7 +129,7 @@ async fn see_until_end(mut watch: Watch) -> anyhow::Result<Vec<Put>> {
 }
 
 /// Readers on one node stop reading, while far more is written than their buffers hold.
-// W2 G9
+// guarantee: bounded-watch-history, bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Result<()> {
     const GROWTH_MAX: u64 = 160 << 20;
@@ -190,7 +190,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
 }
 
 /// A partitioned node receives no changes, so it must end its watches rather than appear idle.
-// W1
+// guarantee: ordered-watches
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_a_leader_ends_its_watches() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -215,7 +215,7 @@ async fn node_without_a_leader_ends_its_watches() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// W2
+// guarantee: bounded-watch-history
 #[tokio::test(flavor = "multi_thread")]
 async fn history_is_bounded_and_says_where_it_begins() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -249,7 +249,7 @@ async fn history_is_bounded_and_says_where_it_begins() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// G9
+// guarantee: bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

@@ -1,8 +1,9 @@
 //! Commits over a network that loses one request and one reply in ten, and occasionally fails completely. A variable's
-//! version must equal the number of commits reported as successful. // T2 T3 G5
+//! version must equal the number of commits reported as successful.
 //!
 //! That equality shows three things. A commit that failed with `BusyRetry` was not applied. A commit that was retried
 //! after `CommitUncertain` was applied once. No retry conflicted with its own earlier attempt.
+// guarantee: commit-outcomes, three-outcomes
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ struct Told {
     conflicts: u64,
 }
 
-// T2 T3 G5
+// guarantee: commit-outcomes, three-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
     let commits: usize = scale(10_000, timed(160, 60));

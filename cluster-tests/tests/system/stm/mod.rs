@@ -1,4 +1,4 @@
-//! Variables and transactions on real clusters. // T1 to T5
+//! Variables and transactions on real clusters.
 //!
 //! `machine/tests/scripts/stm` tests what a commit compares and writes. `client/tests/it/commits.rs` tests the outcomes
 //! that a client reports. The transcript `stm.txt` tests the command line and watches.

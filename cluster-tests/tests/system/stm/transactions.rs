@@ -1,6 +1,6 @@
 //! Transactions while the leader is killed repeatedly. Money moved between accounts is neither lost nor created, no
 //! transfer is counted twice, and all dining philosophers get to eat.
-//! // T2 T3 T4
+// guarantee: atomic-commits, isolated-transactions
 
 use std::future::Future;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }
 
-// T2 T3 T4
+// guarantee: atomic-commits, isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
@@ -258,7 +258,8 @@ async fn is_applied(
     }
 }
 
-// T4: no philosopher starves or waits forever, and no fork is held twice.
+// No philosopher starves or waits forever, and no fork is held twice.
+// guarantee: isolated-transactions
 #[tokio::test(flavor = "multi_thread")]
 async fn philosophers_all_eat() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);

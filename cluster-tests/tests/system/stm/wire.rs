@@ -1,7 +1,8 @@
 //! The `Stm` service on the wire: what commits compare and write, behaviour at and beyond their limits, and what a
-//! reader sees. // T1, T2, T3, T5, G4, G9
+//! reader sees.
 //!
 //! The tests use the generated gRPC client. They call the leader, and a follower that forwards to the leader.
+// guarantee: atomic-commits, consistent-variable-listings
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,7 +51,7 @@ fn committed(response: &v1::CommitResponse) -> anyhow::Result<u64> {
     revision(response.header.as_ref())
 }
 
-// T2 G11
+// guarantee: atomic-commits, checked-input
 #[tokio::test(flavor = "multi_thread")]
 async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -92,7 +93,7 @@ fn eight_values(bytes: usize) -> Vec<v1::VariableWrite> {
 
 /// Eight MiB of values go through a follower to the leader, into the log and to all nodes. One read returns all the
 /// values, and a node that was down catches up on them.
-// G9 T3
+// guarantee: bounded-resources, commit-outcomes
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Result<()> {
     const KEYS: usize = 4096;
@@ -149,7 +150,7 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
 
 /// A commit that is resent to another node with the same sequence number gets its original outcome. If that outcome was
 /// a conflict, the resent commit conflicts too, even if its comparisons would now hold.
-// G4
+// guarantee: exactly-once
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -188,7 +189,7 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
 
 /// The loser of a race for a variable gets its conflict without a log entry. This holds even while other writes are in
 /// flight, as they always are for a contended variable. Only the winner's commit needs a log entry.
-// T2
+// guarantee: atomic-commits
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -237,7 +238,7 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
 
 /// If a session sends a commit while its previous commit is pending, the two take effect in the order sent. This holds
 /// even if the first commit changes whether the second one succeeds.
-// T2
+// guarantee: atomic-commits
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -314,7 +315,7 @@ async fn read(
 }
 
 /// Every commit moves a unit from one variable to another, so every listing must have the same sum.
-// T5
+// guarantee: consistent-variable-listings
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()> {
     const ACCOUNTS: usize = 3000;
@@ -372,7 +373,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
 
 /// If a client stops reading a listing that is too large for the flow-control windows and buffers, the node ends the
 /// stream. When the client resumes reading, it gets an error that says why.
-// G9
+// guarantee: bounded-resources
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     const VALUES: u8 = 40;

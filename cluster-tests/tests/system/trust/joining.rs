@@ -1,4 +1,5 @@
-//! A join line is an expiring invitation in text form. It admits one node to the cluster that issued it. // A2 A4
+//! A join line is an expiring invitation in text form. It admits one node to the cluster that issued it.
+// guarantee: single-use-join, no-leaked-secrets
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};

@@ -1,4 +1,5 @@
-//! TLS and credentials over a cluster's life: enabling and renewing them, restore, recovery, and wrong clocks. // A1 N6
+//! TLS and credentials over a cluster's life: enabling and renewing them, restore, recovery, and wrong clocks.
+// guarantee: secure-by-default, safe-restore
 
 use std::process::Command;
 use std::time::UNIX_EPOCH;

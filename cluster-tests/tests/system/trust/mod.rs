@@ -1,4 +1,4 @@
-//! A secured cluster admits no unauthorised caller. // A1 A2 A3 A4 A5
+//! A secured cluster admits no unauthorised caller.
 
 mod joining;
 mod life;

@@ -1,5 +1,6 @@
 //! A credential can be rotated while programs use it. If a credential has only one namespace, callers need not name
-//! that namespace. // A3
+//! that namespace.
+// guarantee: roles-on-every-call
 
 use std::path::Path;
 

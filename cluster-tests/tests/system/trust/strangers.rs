@@ -1,4 +1,5 @@
-//! Callers without a member's key or a credential are refused, and both ends learn why. // A1
+//! Callers without a member's key or a credential are refused, and both ends learn why.
+// guarantee: secure-by-default
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;

@@ -1,7 +1,8 @@
 //! The current build migrates each old release's data directory without loss, including open leases and uploads. This
-//! holds even if the node is killed at any step of the migration. // N7
+//! holds even if the node is killed at any step of the migration.
 //!
 //! `cluster-tests/data/*-busy.tar.gz` were recorded as `old_data.rs` describes.
+// guarantee: old-data-opens
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;

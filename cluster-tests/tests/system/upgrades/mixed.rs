@@ -1,4 +1,5 @@
-//! What operators do to a cluster that is only partly upgraded. // N6, N7
+//! What operators do to a cluster that is only partly upgraded.
+// guarantee: safe-restore, old-data-opens
 
 use anyhow::ensure;
 use holdfast_client::LockOptions;
@@ -53,7 +54,7 @@ async fn a_node_of_aafc371_withholds_what_the_founder_of_a_fork_withholds() -> a
     cluster.finish().await
 }
 
-// S9
+// guarantee: safe-removal
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
     let program @ Some(_) = released("170ce3f")? else { return Ok(()) };
@@ -83,7 +84,7 @@ async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// 82599bf runs another version of openraft. Each release leads the other through elections and changes of members.
+// 0.5.0 runs another version of openraft. Each release leads the other through elections and changes of members.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_cluster_with_nodes_of_82599bf_loses_no_write() -> anyhow::Result<()> {
     let Some(old) = released("82599bf")? else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! The data and the nodes of every release work with this version. // N7
+//! The data and the nodes of every release work with this version.
+// guarantee: old-data-opens
 
 mod migration;
 mod mixed;

@@ -1,4 +1,4 @@
-//! A data directory written by the first released program (commit ea948bb) opens without loss.
+//! A data directory written by the first released program (0.1.0) opens without loss.
 //!
 //! `cluster-tests/data/ea948bb.tar.gz` holds the data directory of a killed node of that release, and `ea948bb.txt`
 //! lists the data in it. These files never change, and each release gets separate files. If an archive is missing and
@@ -59,7 +59,7 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Regression: taking a backup or planning a recovery migrated the directory, so the old release could not open it.
+/// Neither command migrates the directory, so the old release can still open it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
@@ -81,13 +81,13 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-// N7
+// guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_82599bf_opens_whole_and_can_go_back() -> anyhow::Result<()> {
     opens_whole_and_can_go_back("82599bf").await
 }
 
-// N7
+// guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_5628c74_opens_whole_and_can_go_back() -> anyhow::Result<()> {
     opens_whole_and_can_go_back("5628c74").await
@@ -107,7 +107,8 @@ async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The way back after the last node was upgraded, as in `docs/operating/upgrading.md`. // N7
+/// The way back after the last node was upgraded, as in `docs/operating/upgrading.md`.
+// guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_with_format_3_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
     let Some(old) = released("170ce3f")? else { return Ok(()) };
@@ -278,7 +279,7 @@ impl Node {
             let (id, name, group) = (source.id, source.name, source.group);
             writeln!(text, "change source {id}: {name}, owner {owner:?}, group {group:?}")?;
         }
-        // Accept `UNIMPLEMENTED`, because this function also runs against ea948bb, which has no locks.
+        // Accept `UNIMPLEMENTED`, because this function also runs against 0.1.0, which has no locks.
         let locks = match client.locks().list().await {
             Err(error) if error.reason() == Some("UNIMPLEMENTED") => Vec::new(),
             locks => locks?,

@@ -17,10 +17,10 @@ use crate::system::machines::{
     serve_unit, start, status_of, voters, votes, write,
 };
 
-/// The peer address that ea948bb advertises by default.
+/// The peer address that 0.1.0 advertises by default.
 const LOOPBACK: &str = "127.0.0.1:7481";
 
-// N7
+// guarantee: old-data-opens
 #[test]
 fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     let Some(old) = released("ea948bb")? else { return Ok(()) };
@@ -74,7 +74,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     })
 }
 
-// N7 L4
+// guarantee: old-data-opens, lock-capacity
 #[test]
 fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     let Some(old) = released("1cde42b")? else { return Ok(()) };
@@ -107,25 +107,26 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     })
 }
 
-// N7
+// guarantee: old-data-opens
 #[test]
 fn nodes_of_aafc371_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("aafc371", go_back)
 }
 
-// N7
+// guarantee: old-data-opens
 #[test]
 fn nodes_of_170ce3f_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("170ce3f", go_back)
 }
 
-// N7. The format is the same, so a node goes back on its own directory.
+// The format is the same, so a node goes back on its own directory.
+// guarantee: old-data-opens
 #[test]
 fn nodes_of_82599bf_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("82599bf", async |site, old| replace(site, 3, old).await)
 }
 
-// N7
+// guarantee: old-data-opens
 #[test]
 fn nodes_of_5628c74_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("5628c74", async |site, old| replace(site, 3, old).await)

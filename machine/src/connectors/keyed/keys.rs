@@ -219,7 +219,7 @@ mod tests {
         if let Err(Stop::Refused(it)) = look_up(txn.view(), key, None) { Some(it) } else { None }
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn the_limit_refuses_only_new_named_keys_of_that_credential() -> Result<(), Fault> {
         let (mut rows, allowed) = (Rows::new(), KEYS_PER_CREDENTIAL_MAX);
@@ -237,7 +237,7 @@ mod tests {
         Ok(())
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn one_entry_removes_a_bounded_number() -> Result<(), Fault> {
         let mut rows = Rows::new();

@@ -181,7 +181,7 @@ fn small(number: u64) -> u32 {
 mod tests {
     use super::*;
 
-    // L1 L4
+    // guarantee: lock-slots, lock-capacity
     #[test]
     fn a_request_names_slots_or_a_capacity() {
         let ask = |slots, names: &[&str], capacity, weight| {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     /// A page of locks can exceed `PAGE_BYTES_MAX` by one lock. Even then it must fit into one gRPC message.
-    // L5
+    // guarantee: visible-lock-holders
     #[test]
     fn a_page_that_ends_with_the_largest_lock_fits_into_a_message() {
         use holdfast_machine::limits::{NAME_BYTES_MAX, PAGE_BYTES_MAX, WAITERS_PER_SOURCE_MAX};

@@ -1,4 +1,5 @@
-//! H3: tests the events that log entries produce, and merging the event lists of several nodes.
+//! Tests the events that log entries produce, and merging the event lists of several nodes.
+// guarantee: status-without-quorum
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, sessions, values,

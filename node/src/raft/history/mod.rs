@@ -330,7 +330,7 @@ mod tests {
         }
     }
 
-    // W1
+    // guarantee: ordered-watches
     #[test]
     fn every_revision_with_events_is_there_once_and_in_order() {
         let mut fixture = Fixture::new(usize::MAX);
@@ -351,7 +351,7 @@ mod tests {
         );
     }
 
-    // W2
+    // guarantee: bounded-watch-history
     #[test]
     fn below_the_oldest_is_compacted() {
         let mut probe = Fixture::new(usize::MAX);
@@ -365,7 +365,7 @@ mod tests {
         assert_eq!(fixture.numbers(3, usize::MAX), Err(5), "one below it");
     }
 
-    // W1 W2
+    // guarantee: ordered-watches, bounded-watch-history
     #[test]
     fn a_watcher_skips_other_revisions_even_if_they_are_forgotten() {
         let mut probe = Fixture::new(usize::MAX);

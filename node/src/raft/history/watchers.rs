@@ -259,7 +259,7 @@ mod tests {
         Event::Lock(locks::Event { namespace, name, slot: 0, holder: lease.map(|id| (id, 7)) })
     }
 
-    // L1, regression test: every grant used to wake every waiter.
+    // guarantee: lock-slots
     #[test]
     fn a_grant_wakes_one_of_a_thousand_waiters() {
         let mut watchers = Watchers::default();
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(woken(&watchers, &lock("job-2", Some(500))), [0; 0], "its name is no prefix");
     }
 
-    // W1
+    // guarantee: ordered-watches
     #[test]
     fn an_event_wakes_exactly_the_watchers_that_it_passes() {
         let names = ["", "a", "aa", "aab", "ab", "abb", "b", "ba", "bb"];

@@ -287,7 +287,7 @@ mod tests {
         watched(stream::iter(vec![peer::SnapshotFrame::default(); 3]))
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_snapshot_that_would_use_the_reserve_is_refused() {
         let temp = tempfile::tempdir().expect("a directory");

@@ -90,14 +90,14 @@ mod tests {
         steps.iter().map(step).collect()
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn a_node_that_starts_or_was_cut_off_is_behind_at_once() {
         assert_eq!(behind(&[(0, 500, 10), (50, 510, 500), (100, 520, 510)]), [true, false, false]);
         assert_eq!(behind(&[(0, 10, 10), (50, 10, 10), (5000, 500, 10)]), [false, false, true]);
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn a_long_round_must_be_followed_by_a_short_one() {
         let slow = [(0, 1, 1), (1, 9, 1), (1000, 20, 2), (2000, 30, 3), (2002, 40, 4)];
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(behind(&[&slow[..], &later].concat())[5..], [true, false]);
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn a_node_that_receives_a_snapshot_is_behind() {
         let lag = Lag::default();

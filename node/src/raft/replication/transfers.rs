@@ -2,7 +2,7 @@
 //!
 //! After installing a snapshot, a node needs the log entries that follow it. Meanwhile the cluster keeps writing,
 //! taking snapshots and purging. A *hold* keeps the leader from purging those entries. Without the hold, the node would
-//! need another snapshot. If writes are fast enough, the node would never catch up (N3).
+//! need another snapshot. If writes are fast enough, the node would never catch up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -135,7 +135,7 @@ mod tests {
         BTreeMap::from([(2, Some(900)), (NEW, index)])
     }
 
-    // N3
+    // guarantee: nodes-catch-up
     #[test]
     fn the_log_is_held_from_the_snapshot_on_until_its_receiver_has_caught_up() {
         let (transfers, now) = (Transfers::default(), runtime::now());
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(hold(None), None, "and it stays forgotten");
     }
 
-    // N3
+    // guarantee: nodes-catch-up
     #[test]
     fn the_slowest_of_several_counts_and_who_has_left_does_not() {
         let (transfers, now) = (Transfers::default(), runtime::now());
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(transfers.hold(now, &matched(None), 500), None);
     }
 
-    // Regression test: a node that died right after joining kept the leader from purging for ten minutes.
+    // A node that dies right after joining must not keep the leader from purging.
     #[test]
     fn the_log_is_not_held_for_a_dead_node() {
         let transfers = Transfers::default();
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(hold_after(NEW, beyond), None);
     }
 
-    // N3 G9
+    // guarantee: nodes-catch-up, bounded-resources
     #[test]
     fn a_hold_has_an_end() {
         let transfers = Transfers::default();

@@ -125,7 +125,7 @@ mod tests {
         if node == FAR { Duration::from_secs(3600) * trips } else { Duration::ZERO }
     }
 
-    // N10
+    // guarantee: distant-nodes
     #[test]
     fn a_far_voter_is_not_asked_again_before_it_can_answer_and_a_near_one_is() {
         let candidacy = Candidacy::default();
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, false]);
     }
 
-    // Regression test: a nearby node that could not win kept the only viable candidate from starting an election.
+    // A nearby node that cannot win must not keep the only viable candidate from starting an election.
     #[test]
     fn a_node_yields_twice_to_a_candidate_for_a_term() {
         let (candidacy, sent) = (Candidacy::default(), runtime::now() - Duration::from_millis(1));
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!([7, 7, 7, 8].map(yields), [true, true, false, true]);
     }
 
-    // N10
+    // guarantee: distant-nodes
     #[test]
     fn only_a_far_leader_that_may_still_run_holds_an_election_back() {
         let candidacy = Candidacy::default();

@@ -159,7 +159,7 @@ mod tests {
         distances
     }
 
-    // N10
+    // guarantee: distant-nodes
     #[test]
     fn a_new_delay_counts_after_two_answers_and_one_late_answer_does_not() {
         let round_trip = |samples| measured(samples).trips(2, 1).as_millis();
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(round_trip(&[60_000; SAMPLES]), 1000, "a stalled process");
     }
 
-    // N5
+    // guarantee: leader-failover
     #[test]
     fn late_answers_lengthen_timeouts_but_delay_no_more_than_a_far_node() {
         let distances = measured(&[1, 900, 900]);
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!([after(9), after(10)], [1, 90]);
     }
 
-    // N10
+    // guarantee: distant-nodes
     #[test]
     fn an_unmeasured_node_is_waited_for_and_holds_nothing_back() {
         let distances = measured(&[2]);

@@ -152,7 +152,7 @@ mod tests {
         followed.after(read, 7, OWN, &voters).await;
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn an_answered_heartbeat_does_not_hide_that_entries_fail() {
         let followed = Followed::default();

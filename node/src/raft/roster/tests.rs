@@ -1,4 +1,5 @@
-//! Tests how nodes identify each other (N1, N8).
+//! Tests how nodes identify each other.
+// guarantee: cluster-identity
 
 use super::greeting::Stranger;
 use super::memory::forgotten;
@@ -177,8 +178,8 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
 
-// Regression test: nodes on copied directories accused the original nodes of data loss while waiting for a leader. The
-// nodes that had met the copies made the same accusation.
+// Neither nodes on copied directories, while they wait for a leader, nor the nodes that have met them may accuse the
+// original nodes of data loss.
 #[test]
 fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -207,7 +208,7 @@ fn an_old_copy_gives_up_only_on_the_word_of_a_leader() {
     assert!(copy.loss_in_answer(&answer).is_some());
 }
 
-// N1
+// guarantee: cluster-identity
 #[test]
 fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -75,7 +75,7 @@ impl StoreBuilder<TypeConfig, Log, Filling, Guard> for Builder {
     }
 }
 
-// G1 N3
+// guarantee: durable-writes, nodes-catch-up
 #[test]
 fn openraft_suite_passes_on_our_store() {
     let outcome = <TypeConfig as RaftTypeConfig>::AsyncRuntime::new(2);

@@ -118,7 +118,7 @@ mod tests {
         Command::Fenced(fenced::Command { lock: "lock".to_owned(), token: 1, write })
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn overwrites_store_without_growth_and_deletes_do_neither() {
         let (namespace, name) = ("default".to_owned(), "key".to_owned());
@@ -140,7 +140,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn appending_one_byte_writes_the_whole_value() {
         let (namespace, name) = ("default".to_owned(), "key".to_owned());

@@ -110,7 +110,7 @@ mod tests {
 
     const SHARE: u64 = Purpose::Locks.share_bytes();
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_namespace_gets_its_share_and_all_get_the_reserve_and_no_byte_more() {
         let (rations, purpose) = (Rations::new(0), Purpose::Locks);

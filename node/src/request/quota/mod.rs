@@ -413,7 +413,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn locks_are_admitted_at_a_full_quota_and_with_two_low_disks() {
         let (floor, purpose) = (256 << 20, Purpose::Locks);
@@ -436,7 +436,7 @@ mod tests {
         }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn at_the_quota_and_one_byte_beyond() {
         let quota = Quota::new(1000, 0);
@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(quota.refused(), (2, 0));
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_disk_is_low_below_its_floor_until_well_above_it() {
         let quota = Quota::new(1000, 800);
@@ -468,7 +468,7 @@ mod tests {
         assert!(!Quota::new(1000, 0).note_free(1, 0, 0, 0).is_low, "no floor");
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn nothing_grows_while_the_leader_or_half_of_the_voters_are_low() {
         let judged = |low: &[u64], voters: u64| {
@@ -486,7 +486,7 @@ mod tests {
         assert_eq!(judge(1, &unheard, 3), None, "one that says nothing is not counted as low");
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn growth_is_refused_for_a_disk_until_there_is_room() {
         let quota = Quota::new(1000, 800);
@@ -501,7 +501,7 @@ mod tests {
         assert_eq!(quota.refused(), (0, 1));
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn overwrites_spare_a_quorum_and_all_voters_once_growth_is_refused() {
         let floor = 64 << 20;
@@ -518,7 +518,7 @@ mod tests {
         assert_eq!(quota.refused(), (0, 1));
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn a_disk_without_inodes_is_low_whatever_its_bytes() {
         let (floor, free) = (1000 * StateStore::FILE_BYTES_MIN, u64::MAX);
@@ -544,7 +544,7 @@ mod tests {
         assert_eq!(both.no_room(), NoRoom::Disk { node: 1, actual: floor / 2, allowed: floor });
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn a_look_is_due_once_a_part_of_what_is_left_was_admitted() {
         use futures::FutureExt as _;
@@ -566,7 +566,7 @@ mod tests {
         assert!(is_due(), "much is left, or was when somebody looked");
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn alarms_of_the_quota_do_not_flap() {
         let mut level = QuotaLevel::default();

@@ -145,7 +145,7 @@ mod tests {
         Demand { stores: false, ..overwrite(bytes) }
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn coordination_outlasts_overwrites_and_a_full_minority() {
         let lock =
@@ -162,7 +162,7 @@ mod tests {
         assert!(alone(Space { needed_bytes: 3 * FLOOR, ..disk(1, FLOOR) }).admit(lock).is_err());
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn overwrites_end_at_half_of_the_floor_also_between_measurements() {
         let own = disk(1, FLOOR / 2 + 1000 * COPIES);
@@ -179,7 +179,7 @@ mod tests {
         assert!(alone(Space { floor_bytes: 0, ..disk(1, 0) }).admit(overwrite(1)).is_ok());
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn only_small_requests_use_the_last_bytes() {
         let large = SMALL_BYTES_MAX + 1;
@@ -189,7 +189,7 @@ mod tests {
         assert!(alone(disk(1, 0)).admit(delete(SMALL_BYTES_MAX)).is_ok());
     }
 
-    // G9 N14
+    // guarantee: bounded-resources, reserved-disk-space
     #[test]
     fn while_a_checkpoint_waits_the_rest_of_the_disk_is_for_deletes() {
         let waiting = |free| alone(Space { needed_bytes: 3 * FLOOR, ..disk(1, free) });
@@ -199,7 +199,7 @@ mod tests {
         assert!(waiting(LOG_LEAVES + COPIES - 1).admit(delete(1)).is_err());
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn the_leader_and_the_needed_voters_must_have_room() {
         let refused_for = |free: &[u64], needed| {

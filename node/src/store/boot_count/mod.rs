@@ -39,7 +39,7 @@ pub struct Had {
 /// What a directory remembers about its own boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BootRecord {
-    /// The number of starts. The release of commit ea948bb does not count starts.
+    /// The number of starts. Release 0.1.0 does not count starts.
     pub(crate) starts: u64,
     /// Whether the directory is a copy that has not yet been accepted as the original.
     pub(crate) is_copy: bool,

@@ -107,7 +107,7 @@ mod tests {
         paths(dir).filter(|path| is_allocated(path)).count() as u64
     }
 
-    // G9
+    // guarantee: bounded-resources
     #[test]
     fn it_grows_and_shrinks_by_files_and_a_copy_is_allocated_again() {
         let temp = tempfile::tempdir().expect("a directory");

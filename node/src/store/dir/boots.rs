@@ -1,6 +1,6 @@
 //! LIFE and HEARD: two small files that record the boots of this directory and of other nodes.
 //!
-//! The release of commit ea948bb ignores both files, and does not create them.
+//! Release 0.1.0 ignores both files, and does not create them.
 //!
 //! Invariants:
 //! - A method's changes are durable when the method returns.

@@ -168,7 +168,7 @@ impl DataDir {
                 self.0.boots.accept(&self.0.path)?;
                 self.write(written.identity, written.founds)
             }
-            // Refresh IDENTITY: the device number has changed, or an old release (commit ea948bb) wrote the file.
+            // Refresh IDENTITY: the device number has changed, or release 0.1.0 wrote the file.
             None if place != found || written.file.is_none() => {
                 self.write(written.identity, written.founds)
             }

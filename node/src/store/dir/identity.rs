@@ -8,7 +8,7 @@
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! The release of commit ea948bb also uses format version 1. That release reads only the first two lines' fields, and
+//! Release 0.1.0 also uses format version 1. That release reads only the first two lines' fields, and
 //! refuses a directory that is not at its recorded `Place`. So the `Place` is recorded again whenever it changes.
 
 use std::io;
@@ -50,7 +50,7 @@ impl Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) identity: Identity,
-    /// The `Place` of the file IDENTITY itself; `None` if the release of commit ea948bb wrote the file.
+    /// The `Place` of the file IDENTITY itself; `None` if release 0.1.0 wrote the file.
     pub(crate) file: Option<Place>,
     /// Whether this node is the founder of a new cluster, and has yet to start that cluster for the first time.
     pub(crate) founds: bool,

@@ -1,5 +1,5 @@
 //! The file TRUST: the security settings that a node needs before it contacts another node. Data directories written by
-//! the old release (commit ea948bb) do not have this file.
+//! release 0.1.0 do not have this file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};

@@ -1,4 +1,4 @@
-//! Migrates the log of the first release (commit ea948bb), a sled database in `log/`.
+//! Migrates the log of the first release (0.1.0), a sled database in `log/`.
 //!
 //! ```text
 //! 00 name                 vote, committed, purged
@@ -251,7 +251,7 @@ mod tests {
         assert!(!dir.old_log_path().exists());
     }
 
-    // Promise 2, and N7
+    // guarantee: old-data-opens
     #[test]
     fn a_log_of_the_first_release_is_taken_over_whatever_crash_comes_between() {
         let temp = tempfile::tempdir().expect("a directory");
@@ -296,7 +296,7 @@ mod tests {
         assert_whole(temp.path());
     }
 
-    // Regression test: sled truncated a damaged log, leaving 786 of 1,000 writes.
+    // sled silently truncates a damaged log, so the migration must detect the damage itself.
     #[test]
     fn a_damaged_log_is_taken_over_whole_or_refused() {
         let temp = tempfile::tempdir().expect("a directory");

@@ -2,9 +2,9 @@
 //!
 //! | format | release | log | rows | bodies |
 //! |---|---|---|---|---|
-//! | 1 | ea948bb | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
-//! | 2 | 1cde42b | as today | `row_files` | the same |
-//! | 3 | aafc371, 170ce3f | as today | `keyed_rows` | as today |
+//! | 1 | 0.1.0 | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
+//! | 2 | 0.2.0 | as today | `row_files` | the same |
+//! | 3 | 0.3.0, 0.4.0 | as today | `keyed_rows` | as today |
 //!
 //! Invariant: the migration first makes the new state and the new log complete and durable. Then one atomic write of
 //! the file CURRENT switches to both. Until that write, the older release can still use the directory.

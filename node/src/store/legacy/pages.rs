@@ -245,7 +245,7 @@ mod tests {
         file
     }
 
-    // Promise 2
+    // guarantee: old-data-opens
     #[test]
     fn a_write_that_was_cut_short_is_no_damage_also_in_a_segment_that_is_used_again() {
         let log = Log::new();
@@ -265,7 +265,8 @@ mod tests {
         assert!(newest > Some(2 * length), "segments were not used again: {newest:?} in {length}");
     }
 
-    // Promise 2. The first release was killed after it had written two buffers out of order, which left a gap.
+    // The first release was killed after it had written two buffers out of order, which left a gap.
+    // guarantee: old-data-opens
     #[test]
     fn a_gap_is_refused_with_a_way_out_that_keeps_what_was_synced() {
         let log = Log::new();

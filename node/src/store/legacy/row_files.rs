@@ -1,4 +1,4 @@
-//! Reads the rows of a state in the format of git commit 1cde42b. The file `base` holds one checkpoint with all rows,
+//! Reads the rows of a state in the format of release 0.2.0. The file `base` holds one checkpoint with all rows,
 //! and the file `changes` holds the later checkpoints.
 //!
 //! ```text
@@ -163,7 +163,7 @@ pub(super) mod tests {
 
     #[test]
     fn damage_is_refused_or_leaves_an_earlier_checkpoint() {
-        // Written by commit 1cde42b: at index 7, row 1 is "ab" and row 2 is removed.
+        // Written by release 0.2.0: at index 7, row 1 is "ab" and row 2 is removed.
         let base = b"hfrows\x00\x01\xca\x82\x7f\xe7\x16\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\
                      \x00\x01\x00\x00\x00\x02\x00\x00\x00\x01ab\x00\x01\x00\x00\x00\xff\xff\xff\xff\x02";
         let older = [&START[..], &record(5, &[change(ROW, &[1], Some(b"old"))])].concat();

@@ -1,4 +1,4 @@
-//! Reads the rows of a state as commit ea948bb stored them: in a sled database, plus a file with the last checkpoint.
+//! Reads the rows of a state as release 0.1.0 stored them: in a sled database, plus a file with the last checkpoint.
 //!
 //! ```text
 //! 00 applied                        the index of the last entry whose changes are included
@@ -97,7 +97,7 @@ mod tests {
 
     type Rows<'a> = &'a [(u8, Option<Vec<u8>>)];
 
-    /// Writes rows as commit ea948bb did.
+    /// Writes rows as release 0.1.0 did.
     fn put(db: &Db, rows: Rows<'_>) {
         for (key, value) in rows {
             let head = [HEADS, *key];
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// A redo file with one checkpoint, in the format of commit ea948bb.
+    /// A redo file with one checkpoint, in the format of release 0.1.0.
     fn redo(applied_index: u64, rows: Rows<'_>) -> Vec<u8> {
         let rows = rows.iter().flat_map(|(key, value)| change(0, &[*key], value.as_deref()));
         let changes: Vec<u8> = rows.chain(change(1, &[7; 32], Some(b"a body"))).collect();

@@ -160,7 +160,7 @@ fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) ->
     left
 }
 
-// G1
+// guarantee: durable-writes
 #[test]
 fn after_a_power_cut_all_that_was_synced_is_there() {
     for seed in 0..by_tier(30, 4) {
@@ -205,8 +205,8 @@ fn records_end(file: &[u8]) -> usize {
     records.iter().rposition(|byte| *byte != 0).map_or(file.len(), |last| last + 1)
 }
 
-/// Regression test: when a file's last block was zeroed, the log opened without error, but had lost ten synced writes.
-// N9
+/// A log whose last block is zeroed has lost synced writes, and must not open as if it were whole.
+// guarantee: disk-faults-are-contained
 #[test]
 fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
     const BLOCK: usize = MARK_BLOCK_BYTES as usize;
@@ -239,14 +239,14 @@ fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
     assert!(refused > 30, "{refused} were refused");
 }
 
-// N7
+// guarantee: old-data-opens
 #[test]
 fn a_file_with_records_in_its_last_block_is_continued_in_the_next() {
     let mut run = Run::new(0);
     (0..3).for_each(|_| run.step());
     let mut old = image(run.temp.path());
     let (_, last) = old.iter_mut().rfind(|(name, _)| *name != MARK).expect("a file");
-    // Imitate a nearly full log file as the older release (commit 1cde42b) wrote it.
+    // Imitate a nearly full log file as release 0.2.0 wrote it.
     last.truncate(records_end(last) + 200);
     let (temp, mut tip) = open(&old).expect("open");
     let next = Record { kind: Kind::Vote, index: 0, payload: "next".into() };
@@ -286,7 +286,8 @@ fn damage(random: &mut StdRng, image: &mut Image) -> String {
     format!("{name} {what} at byte {at}")
 }
 
-// N1. The test assumes that the sync marker is on disk, as it is when the log was idle or killed with kill -9.
+// The test assumes that the sync marker is on disk, as it is when the log was idle or killed with kill -9.
+// guarantee: cluster-identity
 #[test]
 fn a_damaged_log_is_whole_or_refused() {
     let mut refused = 0;

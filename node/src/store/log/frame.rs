@@ -162,7 +162,8 @@ mod tests {
         bytes
     }
 
-    // N7: this encoding must never change, because existing data directories contain it.
+    // This encoding must never change, because existing data directories contain it.
+    // guarantee: old-data-opens
     #[test]
     fn a_record_has_these_bytes() {
         let hex: String = frame().iter().map(|byte| format!("{byte:02x}")).collect();

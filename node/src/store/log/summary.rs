@@ -82,7 +82,7 @@ impl Summary {
 mod tests {
     use super::*;
 
-    // N7
+    // guarantee: old-data-opens
     #[test]
     fn its_record_says_the_same() {
         let mut summary = Summary::default();

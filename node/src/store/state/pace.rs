@@ -51,7 +51,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    // N14
+    // guarantee: reserved-disk-space
     #[test]
     fn the_fastest_writer_adds_less_than_half_the_state_during_its_copy() {
         const MIB: usize = 1 << 20;

@@ -252,7 +252,7 @@ mod tests {
         (Arc::from(key), Arc::from(value))
     }
 
-    // N7
+    // guarantee: old-data-opens
     #[test]
     fn the_bytes_of_format_4_stay() {
         let (_temp, db) = made();
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!((applied_index, rows), (9, vec![row(b"key", &[7; 127]), row(b"keys", b"")]));
     }
 
-    // N13
+    // guarantee: state-in-sled
     #[test]
     fn the_newest_change_wins_wherever_a_page_ends() {
         let (_temp, db) = made();
@@ -292,7 +292,8 @@ mod tests {
         assert_eq!(take_number(&mut longest.as_slice()), Some(VALUE_BYTES_MAX + 1));
     }
 
-    /// sled may skip a damaged write, which leaves the key absent or with its earlier value. // N9
+    /// sled may skip a damaged write, which leaves the key absent or with its earlier value.
+    // guarantee: disk-faults-are-contained
     #[test]
     fn no_lost_or_damaged_page_uncovers_an_older_value() {
         let (_temp, db) = made();

@@ -1,4 +1,5 @@
-//! The state store on a disk that is nearly full, and when it is stopped with a backlog. // N4 N14
+//! The state store on a disk that is nearly full, and when it is stopped with a backlog.
+// guarantee: graceful-shutdown, reserved-disk-space
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -142,7 +143,7 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     }
 }
 
-// N16
+// guarantee: idle-nodes-rest
 #[test]
 fn no_rewrite_follows_another_unless_something_has_changed() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -158,7 +159,7 @@ fn no_rewrite_follows_another_unless_something_has_changed() {
     }
 }
 
-// N16
+// guarantee: idle-nodes-rest
 #[test]
 fn terms_from_before_the_last_rewrite_start_no_other() {
     let temp = tempfile::tempdir().expect("a directory");

@@ -234,14 +234,14 @@ mod tests {
         }
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn sound_voters_beyond_a_majority_may_fail() {
         let verdicts = [2, 3, 4, 5].map(|size| Cluster::of(size).verdict());
         assert_eq!(verdicts, [0, 1, 1, 2].map(|spare| (Verdict::Healthy, spare)));
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn a_member_that_is_silent_or_behind_is_no_spare() {
         let mut cluster = Cluster::of(5);
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(cluster.verdict(), (Verdict::NoQuorum, 0));
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn a_complaint_from_before_the_election_does_not_count() {
         let mut cluster = Cluster::of(3);
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(cluster.verdict(), (Verdict::Healthy, 1));
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn an_alarm_of_any_member_degrades() {
         let mut cluster = Cluster::of(3);
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(cluster.verdict(), (Verdict::Degraded, 1));
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn followers_that_cannot_reach_each_other_cannot_replace_the_leader() {
         let mut cluster = Cluster::of(3);
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(cluster.verdict(), (Verdict::Healthy, 1), "n3 has just come back");
     }
 
-    // N11
+    // guarantee: one-health-verdict
     #[test]
     fn the_last_report_of_a_frozen_leader_counts_for_less_than_newer_ones() {
         let mut cluster = Cluster::of(3);

@@ -1,4 +1,4 @@
-//! Lets a connected majority replace a leader that it cannot follow (N17).
+//! Lets a connected majority replace a leader that it cannot follow.
 //!
 //! A voter refuses all candidates while it hears a leader, even one that has lost its quorum (openraft's issue 2080).
 //! Such a leader therefore *releases* each follower that reports working links to a majority: it sends that follower no
@@ -133,7 +133,7 @@ mod tests {
         View { term: TERM, voters, following: [1, 2].into(), stalled: [].into() }
     }
 
-    // N17
+    // guarantee: connected-majority-serves
     #[test]
     fn a_follower_is_released_only_for_an_election_that_can_succeed() {
         let voters = [(1..=5).collect()];
@@ -144,7 +144,7 @@ mod tests {
         assert!(!releases(&View { following: [1, 2, 5].into(), ..view }, TERM, &[1, 3]));
     }
 
-    // N9
+    // guarantee: disk-faults-are-contained
     #[test]
     fn nodes_with_hung_logs_count_for_no_majority() {
         let (voters, all) = ([(1..=5).collect()], [1, 3, 4, 5]);

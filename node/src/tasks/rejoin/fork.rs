@@ -254,7 +254,7 @@ mod tests {
         matches!(plan(present), Plan::Wait(text) if text.ends_with(end))
     }
 
-    // N12
+    // guarantee: committed-entries-stay
     #[test]
     fn all_voters_fork_unless_the_unmoved_ones_are_a_quorum() {
         for kinds in ["ccc", "ccu", "ucc", "cu", "uc", "ccuu", "cccuu"] {

@@ -199,7 +199,7 @@ impl Site {
     }
 }
 
-// H3
+// guarantee: status-without-quorum
 #[test]
 fn a_healthy_cluster_is_shown_in_order() {
     let mut site = Site::new();
@@ -231,7 +231,7 @@ fn a_healthy_cluster_is_shown_in_order() {
     assert!(!site.says("", &texts).contains("The lists are"));
 }
 
-// H3 G9 S10
+// guarantee: status-without-quorum, inspectable-state
 #[test]
 fn a_full_cluster_shows_its_refusals_its_sizes_and_what_it_withholds() {
     let mut site = Site::new();
@@ -257,7 +257,7 @@ fn a_full_cluster_shows_its_refusals_its_sizes_and_what_it_withholds() {
     assert!(hidden.rows.is_empty() && hidden.withheld.is_empty());
 }
 
-// H3
+// guarantee: status-without-quorum
 #[test]
 fn trouble_has_the_words_and_remedies_of_doctor() {
     let mut site = Site::new();
@@ -277,7 +277,7 @@ fn trouble_has_the_words_and_remedies_of_doctor() {
     site.says("", &texts);
 }
 
-// H3
+// guarantee: status-without-quorum
 #[test]
 fn without_a_quorum_the_lists_say_how_old_they_are() {
     let mut site = Site::new();
@@ -302,7 +302,7 @@ fn without_a_quorum_the_lists_say_how_old_they_are() {
     site.says("", &["No verdict", "run holdfast status"]);
 }
 
-// H3
+// guarantee: status-without-quorum
 #[test]
 fn a_site_with_one_database_is_shown_from_its_records() {
     let mut site = Site::new();
@@ -323,7 +323,7 @@ fn a_site_with_one_database_is_shown_from_its_records() {
     assert!(!site.says("", &texts).contains("No alarms"));
 }
 
-// D14
+// guarantee: consistent-site-status
 #[test]
 fn roles_a_drain_and_a_dead_master_are_shown() {
     let mut site = Site::new();

@@ -85,7 +85,7 @@ mod tests {
         Page::of(&Query::parse(query, &[&["limit", "page"]])?)
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn pages_follow_each_other() -> Result<()> {
         let (first, mut names) = (page("limit=2")?, vec!["a", "b/ +&", "c"]);

@@ -137,7 +137,7 @@ mod tests {
         read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_owned())
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[tokio::test]
     async fn a_body_is_bounded_in_size_and_time() {
         let too_large = Err("VALUE_TOO_LARGE".to_owned());
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(length(silent, Duration::ZERO).await, Err("SLOW_BODY".to_owned()));
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[test]
     fn json_is_what_the_command_takes() {
         assert_eq!(not_json(b" {\"a\": [1]}\n"), None);

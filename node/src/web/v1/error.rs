@@ -239,7 +239,7 @@ mod tests {
         (parts.status.as_u16(), parts.body)
     }
 
-    // H1 G5
+    // guarantee: http-matches-openapi, three-outcomes
     #[test]
     fn only_an_unknown_outcome_and_a_bug_may_have_been_applied() {
         for (code, reason, applied, status, word) in [

@@ -96,7 +96,7 @@ mod tests {
         lines.iter().map(line).collect()
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[test]
     fn tags_name_revisions() -> Result<()> {
         let one_of = |lines: &[&str]| conditions(&headers("if-match", lines)).map(|it| it.one_of);
@@ -115,7 +115,7 @@ mod tests {
         Ok(())
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn a_key_is_one_short_word() {
         let is_valid = |lines: &[&str]| idempotency_key(&headers(IDEMPOTENCY_KEY, lines)).is_ok();

@@ -156,7 +156,7 @@ mod tests {
         Query::parse(query, &[&["a"], &["b"]])
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[test]
     fn names_arrive_as_they_were_encoded() -> Result<()> {
         let query = parse("a=git://x//..+%2B%26%3d=%C3%a9&&%62=%00&")?;
@@ -164,7 +164,7 @@ mod tests {
         Ok(())
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[test]
     fn nothing_is_guessed() {
         for (query, cause) in [
@@ -180,7 +180,7 @@ mod tests {
         }
     }
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn values_have_bounds() {
         let a = |text: &str| parse(&format!("a={text}")).expect("it is well-formed");

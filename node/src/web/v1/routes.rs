@@ -105,7 +105,7 @@ mod tests {
         members.chain(part.as_array().into_iter().flatten()).for_each(|it| follow_all(file, it));
     }
 
-    // H1
+    // guarantee: http-matches-openapi
     #[test]
     fn the_openapi_file_has_the_routes_and_their_parameters() {
         let file: &Value = &serde_json::from_str(OPENAPI).expect("it is JSON");

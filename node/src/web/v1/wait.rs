@@ -282,7 +282,7 @@ fn gone(cause: String) -> Error {
 mod tests {
     use super::*;
 
-    // H1 G9
+    // guarantee: http-matches-openapi, bounded-resources
     #[test]
     fn only_so_many_requests_wait() -> Result<()> {
         for (memory_limit, max) in [(None, 4096), (Some(8 << 30), 4096), (Some(256 << 20), 2048)] {

@@ -58,7 +58,8 @@ async def test_operations_are_awaited(client):
         await client.changesources.set_master(source, master)
 
 
-# S4: the user's function runs on the user's event loop, whether or not it is a coroutine function.
+# The user's function runs on the user's event loop, whether or not it is a coroutine function.
+# guarantee: create-once
 @with_client
 async def test_functions_of_the_program_run_on_its_loop(client):
     loop = asyncio.get_running_loop()
@@ -93,7 +94,8 @@ async def test_many_calls_are_under_way_at_a_time(client):
     assert len(await client.state.list_state(object_id)) == count
 
 
-# G5: a cancelled write is abandoned, and later writes proceed.
+# A cancelled write is abandoned, and later writes proceed.
+# guarantee: three-outcomes
 def test_cancelled_write_is_given_up(hidden_cluster, namespace):
     async def check():
         async with aio.Client(hidden_cluster.endpoints, namespace=namespace) as client:
@@ -134,7 +136,8 @@ async def test_cancelled_call_loses_nothing_that_has_arrived(client):
         wait_until(lambda: claimant() is None, "it is released")
 
 
-# M5: renewals do not wait for the event loop.
+# Renewals do not wait for the event loop.
+# guarantee: holder-knows-first
 @with_client
 async def test_lease_outlives_a_loop_that_is_held_up(client):
     source = await client.changesources.find_id("repo")
@@ -173,7 +176,8 @@ async def test_watch_is_iterated_and_closed(client):
             await waiting
 
 
-# C6: a caller that stops waiting leaves the queue.
+# A caller that stops waiting leaves the queue.
+# guarantee: fair-claim-queue
 @with_client
 async def test_cancelled_wait_leaves_the_queue(client):
     source = await client.changesources.find_id("repo")
@@ -207,7 +211,7 @@ async def test_users_get_plain_ints(client):
     check_plain(await client.changesources.find_id("source"), await client.masters.find_id("m"))
 
 
-# L6
+# guarantee: lost-locks-are-reported
 @with_client
 async def test_tasks_take_turns_with_a_lock_object(client):
     lock, inside, tokens = client.locks.lock("job"), [], []
@@ -233,7 +237,7 @@ async def test_tasks_take_turns_with_a_lock_object(client):
         lock.release()
 
 
-# L6
+# guarantee: lost-locks-are-reported
 @with_client
 async def test_cancelled_task_leaks_no_grant(client):
     lock = client.locks.lock("job", ttl=NEVER)
@@ -252,7 +256,7 @@ async def test_cancelled_task_leaks_no_grant(client):
         assert lock.is_live
 
 
-# L6
+# guarantee: lost-locks-are-reported
 @with_client
 async def test_blocks_are_entered_once_and_report_a_loss(client):
     source = await client.changesources.find_id("repo")

@@ -1,4 +1,6 @@
-"""Decoding node statuses: what each says about one attempt, and about all others (G5)."""
+"""Decoding node statuses: what each says about one attempt, and about all others."""
+
+# guarantee: three-outcomes
 
 from __future__ import annotations
 

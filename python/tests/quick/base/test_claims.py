@@ -1,4 +1,6 @@
-"""Claims are safe to cancel and to repeat (C8), and a handle reports its loss (C9, L6)."""
+"""Claims are safe to cancel and to repeat, and a handle reports its loss."""
+
+# guarantee: clean-cancellation, lost-claims-are-reported
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Credential files and handshakes, on mock servers: which servers receive the token (A4)."""
+"""Credential files and handshakes, on mock servers: which servers receive the token."""
+
+# guarantee: no-leaked-secrets
 
 from __future__ import annotations
 
@@ -174,7 +176,8 @@ def test_plain_cluster_is_not_trusted(cluster, file):
             call()
 
 
-# G5: the silent node may belong to the right cluster.
+# The silent node may belong to the right cluster.
+# guarantee: three-outcomes
 def test_one_untrusted_node_is_no_refusal(cluster, file):
     endpoints = [cluster.endpoints[0], *Credential.read(str(file)).endpoints]
     client = Client(endpoints, credential=file, deadline=expiring(0.5))

@@ -16,8 +16,8 @@ import holdfast.persistence
 import holdfast.stm
 
 PACKAGE = Path(holdfast.__file__).parent
-ELSEWHERE = re.compile(r"\bdocs/|\([A-Z]\d*(?:, [A-Z]\d*)*\)|\b[A-Z]\d promises\b")
-"""Matches repository files, and rule numbers from docs/concepts/semantics*.md."""
+ELSEWHERE = re.compile(r"\bdocs/")
+"""Matches pages of the manual, which an installed package lacks."""
 
 
 def docstrings(path: Path) -> list[str]:

@@ -1,4 +1,6 @@
-"""The delay before the second attempt follows the latency that the client has measured (G3)."""
+"""The delay before the second attempt follows the latency that the client has measured."""
+
+# guarantee: any-node-serves
 
 from __future__ import annotations
 

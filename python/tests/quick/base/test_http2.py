@@ -105,7 +105,8 @@ def test_answer_comes_in_order_and_ends_once(pair):
     assert taker.ends == [None]
 
 
-# G5: only a request that was definitely not processed may be resent elsewhere without a mark.
+# Only a request that was definitely not processed may be resent elsewhere without a mark.
+# guarantee: three-outcomes
 @pytest.mark.parametrize(
     ("code", "fault"),
     [
@@ -128,7 +129,7 @@ def test_reset_says_whether_the_stream_was_looked_at(pair, code, fault):
     assert pair.connection.is_open
 
 
-# G5
+# guarantee: three-outcomes
 def test_goaway_ends_what_is_above_and_lets_the_rest_go_on(pair):
     calls = [call(pair, b"x" * 10) for _ in range(3)]
     unsent, unsent_stream = call(pair, b"x" * 70_000)  # more than the window of 65,535
@@ -220,7 +221,7 @@ def test_streams_wait_for_a_free_one(pair):
     assert sent == [b"1", b"2", b"3"]
 
 
-# G5
+# guarantee: three-outcomes
 def test_streams_that_wait_were_never_looked_at(pair):
     allow_one_stream(pair)
     (sent, _), (waiting, _) = call(pair), call(pair)
@@ -231,7 +232,7 @@ def test_streams_that_wait_were_never_looked_at(pair):
     assert waiting.fault().message == sent.fault().message
 
 
-# G5
+# guarantee: three-outcomes
 def test_goaway_sends_those_elsewhere_that_wait(pair):
     allow_one_stream(pair)
     (sent, _), (waiting, _) = call(pair), call(pair)

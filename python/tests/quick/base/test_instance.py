@@ -1,4 +1,6 @@
-"""Two running programs never hold the same secret (M3)."""
+"""Two running programs never hold the same secret."""
+
+# guarantee: one-lease-per-master
 
 from __future__ import annotations
 

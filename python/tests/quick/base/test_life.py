@@ -1,4 +1,6 @@
-"""Lease expiry, checked against the clock at chosen moments (M5, M6)."""
+"""Lease expiry, checked against the clock at chosen moments."""
+
+# guarantee: holder-knows-first, lease-grace
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ def clock():
     return Clock()
 
 
-# M5
+# guarantee: holder-knows-first
 def test_count_leaves_one_percent_and_ten_milliseconds():
     assert counted(10.0) == pytest.approx(9.89)
     assert counted(0.5) == pytest.approx(0.485)
@@ -31,7 +33,7 @@ def test_pause_allows_several_tries_in_a_third_of_the_ttl():
     assert pause(60.0) == 0.5
 
 
-# M5
+# guarantee: holder-knows-first
 def test_late_reply_revives_nothing(clock):
     life = Life(3600.0, clock)
     assert life.loss() is None
@@ -42,7 +44,7 @@ def test_late_reply_revives_nothing(clock):
     assert life.until == 3600.0
 
 
-# M5
+# guarantee: holder-knows-first
 def test_reply_in_time_moves_the_end_and_never_back(clock):
     life = Life(3600.0, clock)
     assert life.extend(3660.0)
@@ -53,7 +55,7 @@ def test_reply_in_time_moves_the_end_and_never_back(clock):
     assert life.loss() == Loss.EXPIRED
 
 
-# M6
+# guarantee: lease-grace
 def test_end_moves_up_only_while_the_lease_lives(clock):
     life = Life(3600.0, clock)
     assert life.shorten(1000.0)
@@ -74,7 +76,7 @@ def test_first_loss_stays(clock):
     assert life.lost.told == Loss.ENDED
 
 
-# M6
+# guarantee: lease-grace
 def test_connection_count_ends_a_lease_that_has_time_left(clock):
     life = Life(3600.0, clock)
     life.attach(1000.0)
@@ -90,7 +92,7 @@ def test_connection_count_ends_a_lease_that_has_time_left(clock):
     assert life.until == 2000.0
 
 
-# M6
+# guarantee: lease-grace
 def test_detached_lease_counts_from_its_renewal_alone(clock):
     life = Life(3600.0, clock)
     life.prove(7.0)

@@ -1,4 +1,6 @@
-"""A lock has at most one holder per slot, and its fence is valid only while held (L1-L5)."""
+"""A lock has at most one holder per slot, and its fence is valid only while held."""
+
+# guarantee: lock-slots, fenced-locks
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ from tests.support.proxy import Flow
 from tests.support.scale import HANG, NEVER, bound, lasting
 
 
-# L1, L2
+# guarantee: lock-slots, fenced-locks
 def test_lock_is_free_after_the_block_and_its_fence_is_not(client):
     job = client.state.get_object_id("job", "Test")
     with client.locks.hold("nightly") as lock:
@@ -51,7 +53,7 @@ def test_lock_is_free_after_the_block_and_its_fence_is_not(client):
         assert again.fence.token > lock.fence.token
 
 
-# L2
+# guarantee: fenced-locks
 def test_variables_are_written_only_while_the_lock_is_held(client):
     with client.locks.hold("nightly") as lock:
         store = Store(client).with_fence(lock.fence)
@@ -61,7 +63,7 @@ def test_variables_are_written_only_while_the_lock_is_held(client):
     assert Store(client).usevar("runs").value == 1
 
 
-# L1
+# guarantee: lock-slots
 def test_others_wait_and_give_up(client):
     first = client.locks.hold("deploy")
     for wait in (0.0, 0.2):
@@ -81,7 +83,7 @@ def test_others_wait_and_give_up(client):
     got[0].release()
 
 
-# L1
+# guarantee: lock-slots
 def test_slots_have_names_and_are_the_same_for_all(client):
     with (
         client.locks.hold("kit", slots=("a", "b")) as one,
@@ -119,7 +121,7 @@ def test_holder_learns_that_its_lock_was_taken_away(client):
     assert not client.locks.release(LockFence("job", lock.fence.token))
 
 
-# L3
+# guarantee: lost-locks-are-reported
 def test_holder_that_is_cut_off_knows_before_the_next_one_holds(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lock = client.locks.hold("job", ttl=lasting(1.0))
@@ -160,7 +162,7 @@ def test_lock_with_a_grace_is_free_long_before_its_ttl(hidden_cluster, namespace
         hidden_cluster.mend()
 
 
-# L4
+# guarantee: lock-capacity
 def test_readers_share_and_do_not_starve_a_writer(client):
     with ThreadPoolExecutor(1) as threads:
         with client.locks.hold("db", shared=True), client.locks.hold("db", shared=True, wait=0):
@@ -176,7 +178,7 @@ def test_readers_share_and_do_not_starve_a_writer(client):
             assert (holder.token, holder.slot) == (writer.fence.token, writer.slot)
 
 
-# L4
+# guarantee: lock-capacity
 def test_weights_add_up_to_the_capacity_at_most(client):
     hold = functools.partial(client.locks.hold, "ram", capacity=8, wait=0)
     with hold(weight=7), hold():
@@ -191,7 +193,7 @@ def test_weights_add_up_to_the_capacity_at_most(client):
             hold(**beyond)
 
 
-# L4
+# guarantee: lock-capacity
 def test_node_that_knows_no_capacities_grants_nothing(client, monkeypatch):
     acquire = Request.acquire
 
@@ -227,7 +229,7 @@ def test_options_that_make_no_sense_are_refused_at_once(client, options, error, 
         client.locks.lock("job", **options)
 
 
-# L5
+# guarantee: visible-lock-holders
 def test_holders_and_waiters_say_who_they_are(client, monkeypatch):
     monkeypatch.setattr("sys.argv", ["/opt/deploy.py", "--password=secret"])
     began_ms = time.time_ns() // 10**6
@@ -244,7 +246,7 @@ def test_holders_and_waiters_say_who_they_are(client, monkeypatch):
         client.locks.hold("job", label="x" * 257)
 
 
-# L5
+# guarantee: visible-lock-holders
 @pytest.mark.parametrize(
     ("program", "label"),
     [
@@ -261,7 +263,8 @@ def test_default_label_always_fits(monkeypatch, program, label):
     assert request.requester.label == label
 
 
-# L1: `wait=inf` ended the package's thread, and each waiter saw every grant.
+# `wait=inf` ended the package's thread, and each waiter saw every grant.
+# guarantee: lock-slots
 def test_lock_takes_three_writes_and_a_waiter_sees_only_its_grant(client, monkeypatch):
     client.locks.hold("job").release()
     names, seen = [], []
@@ -281,7 +284,7 @@ def test_lock_takes_three_writes_and_a_waiter_sees_only_its_grant(client, monkey
     assert (len(seen), names.count("Acquire")) == (3, 5)
 
 
-# L1
+# guarantee: lock-slots
 def test_waiter_whose_watch_comes_too_late_asks_again(client, monkeypatch):
     first, open_watch = client.locks.hold("job"), Watch.open
 
@@ -296,7 +299,8 @@ def test_waiter_whose_watch_comes_too_late_asks_again(client, monkeypatch):
         assert second.fence.token > first.fence.token
 
 
-# L3: at a terminal, `kill -INT` never reached the command, and Ctrl-C left its children running.
+# At a terminal, `kill -INT` never reached the command, and Ctrl-C left its children running.
+# guarantee: lost-locks-are-reported
 @pytest.mark.parametrize("is_typed", [False, True])
 def test_interrupt_at_a_terminal_ends_the_command_and_its_children(cluster, namespace, is_typed):
     script = "trap 'sleep 0.2; exit 3' INT; trap '' HUP; sleep 600 & echo $!; wait"

@@ -1,4 +1,6 @@
-"""Removal through the three flavours of the client (S9)."""
+"""Removal through the three flavours of the client."""
+
+# guarantee: safe-removal
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ def test_answers_that_are_none(pair, status, data, trailers, code, message, deta
     assert (found.is_sent, found.is_local) == (True, False)
 
 
-# G5
+# guarantee: three-outcomes
 @pytest.mark.parametrize(
     ("code", "is_sent"), [(ErrorCodes.REFUSED_STREAM, False), (ErrorCodes.CANCEL, True)]
 )
@@ -124,7 +124,7 @@ def test_reset_says_whether_a_request_was_sent(pair, code, is_sent):
     assert (failed.value.is_sent, failed.value.is_local) == (is_sent, True)
 
 
-# G5
+# guarantee: three-outcomes
 def test_closed_connection_sends_nothing(pair):
     pair.connection.close("closed")
     pair.peer.await_close()

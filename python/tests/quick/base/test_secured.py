@@ -1,4 +1,6 @@
-"""Roles, refusals and replaced credentials on a real secured node (A1, A3, A4, A5)."""
+"""Roles, refusals and replaced credentials on a real secured node."""
+
+# guarantee: roles-on-every-call, credentials-own-their-sessions
 
 from __future__ import annotations
 
@@ -137,7 +139,7 @@ def test_store_reports_refusals_and_no_missing_objects(secured, file, monkeypatc
         assert refused.value.reason == reason
 
 
-# B2
+# guarantee: fork-and-signal-safety
 def test_children_connect_that_are_forked_during_handshakes(secured):
     has_ended = threading.Event()
 

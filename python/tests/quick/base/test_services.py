@@ -23,7 +23,7 @@ from holdfast.state import VALUE_BYTES_MAX, Object
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, ValueRow
 
 
-# G6
+# guarantee: response-header
 def test_nodes_say_what_they_know(three_nodes):
     client = three_nodes.client()
     members = client.cluster.members()
@@ -50,7 +50,7 @@ def test_closed_client_begins_anew(client, object_id):
     assert client.engine.runtime.sessions._current.id > session
 
 
-# S1
+# guarantee: stable-ids
 def test_same_names_give_the_same_object(client):
     state = client.state
     assert state.find_object_id("builder", "Builder") is None
@@ -64,7 +64,7 @@ def test_same_names_give_the_same_object(client):
     assert refused.value.reason == "NAME_EMPTY"
 
 
-# S2, S3
+# guarantee: opaque-values, first-writer-wins
 @pytest.mark.parametrize("value", [b"", b"NaN", b'"\\ud800"', b"\x00\xff", b"9" * 300])
 def test_values_come_back_byte_for_byte(client, object_id, value):
     assert client.state.get(object_id, "key") is None
@@ -77,7 +77,7 @@ def test_values_come_back_byte_for_byte(client, object_id, value):
     assert not client.state.delete(object_id, "key")
 
 
-# S3, G9
+# guarantee: first-writer-wins, bounded-resources
 def test_longest_value_and_one_more_byte(client, object_id):
     longest = b"x" * VALUE_BYTES_MAX
     assert client.state.set(object_id, "key", longest).written
@@ -100,7 +100,7 @@ def test_refusals_name_what_is_not_there(client):
         client.changesources.set_master(999, None)
 
 
-# S3
+# guarantee: first-writer-wins
 def test_comparison_decides_who_overwrites(client, object_id):
     first = client.state.set(object_id, "key", b"1", if_revision=0)
     assert first.written
@@ -109,7 +109,7 @@ def test_comparison_decides_who_overwrites(client, object_id):
     assert client.state.set(object_id, "key", b"2", if_revision=first.mod_revision).written
 
 
-# S4
+# guarantee: create-once
 def test_create_runs_only_if_there_is_no_value(client, object_id):
     made = []
 
@@ -167,7 +167,7 @@ def test_the_cluster_adds_and_appends(client, object_id):
         client.state.append(object_id, "lines", bytes(1 << 20))
 
 
-# S6
+# guarantee: consistent-pages
 def test_listings_are_paged_in_order(client):
     ids = [client.state.get_object_id(f"o{n}", "A") for n in range(5)]
     page = client.state.list_objects_page(ids[0], 2)
@@ -182,7 +182,7 @@ def test_listings_are_paged_in_order(client):
     assert [(item.name, item.value) for item in many] == [("c", b"c"), ("a", b"a")]
 
 
-# S7
+# guarantee: lossless-export
 def test_rows_move_to_another_namespace_with_their_ids(client, object_id):
     client.state.set(object_id, "key", b"\x00NaN")
     client.masters.find_id("m")
@@ -197,7 +197,7 @@ def test_rows_move_to_another_namespace_with_their_ids(client, object_id):
     assert other.state.get(object_id, "key").value == b"\x00NaN"
 
 
-# C2
+# guarantee: one-owner
 def test_change_source_is_claimed_once(client):
     first, second = (client.masters.find_id(name) for name in ("one", "two"))
     source = client.changesources.find_id("repo")
@@ -216,7 +216,7 @@ def test_change_source_is_claimed_once(client):
     assert client.changesources.get(999) is None
 
 
-# M2, M3, C5
+# guarantee: deactivation-frees-claims, one-lease-per-master
 def test_lease_owns_until_it_is_closed(client):
     instance = Instance.random()
     lease = client.masters.open_lease("one", instance, 60.0)
@@ -240,7 +240,7 @@ def test_lease_owns_until_it_is_closed(client):
     assert client.changesources.release(Fence(source, 1)) is False
 
 
-# C7
+# guarantee: groups-move-together
 def test_group_moves_as_one(client):
     sources = [client.changesources.find_id(name) for name in ("a", "b")]
     for source in sources:

@@ -1,4 +1,6 @@
-"""Write numbering, and when a session is too old to start a write (G4)."""
+"""Write numbering, and when a session is too old to start a write."""
+
+# guarantee: exactly-once
 
 from __future__ import annotations
 
@@ -48,7 +50,8 @@ def test_writes_after_one_given_up_go_through_the_log(session):
     first, given_up = _allot(session), _allot(session)
     assert not _context(session, given_up).resent
     given_up.give_up()
-    # The first write is still open, so no write can tell the cluster about the second (G13).
+    # The first write is still open, so no write can tell the cluster about the second.
+    # guarantee: no-late-write
     with pytest.raises(NotApplied, match="abandoned write"):
         _allot(session, 0.02)
     third = task.start(session.allot(Deadline(HANG), is_renewal=True)).result()

@@ -62,7 +62,8 @@ def test_what_fails_in_the_background_is_logged(caplog):
     assert "ZeroDivisionError" in caplog.text
 
 
-# B2: signal handlers never run there.
+# Signal handlers never run there.
+# guarantee: fork-and-signal-safety
 def test_coroutine_runs_on_the_loop_whoever_starts_it_and_completes_what_it_awaits():
     awaited, where = Future(), []
 
@@ -107,7 +108,8 @@ def test_result_that_comes_after_the_cancel_is_undone():
     assert undone == ["lock"]
 
 
-# B2: the garbage collector runs `__del__` there.
+# The garbage collector runs `__del__` there.
+# guarantee: fork-and-signal-safety
 @on_loop
 def test_waiting_on_the_loop_raises_but_an_ending_goes_on():
     with pytest.raises(RuntimeError, match="own thread"):

@@ -1,4 +1,6 @@
-"""Which ids from the old cluster the client detects (G4)."""
+"""Which ids from the old cluster the client detects."""
+
+# guarantee: exactly-once
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The scripts of proto/vectors/outcomes.json, which the Rust client runs, too (G4, G5)."""
+"""The scripts of proto/vectors/outcomes.json, which the Rust client runs, too."""
+
+# guarantee: exactly-once, three-outcomes
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A watch yields every change exactly once and in order, whatever happens to the nodes (W)."""
+"""A watch yields every change exactly once and in order, whatever happens to the nodes."""
+
+# guarantee: ordered-watches
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ from tests.support.scale import HANG, NEVER, bound, expiring, lasting, report, s
 from tests.support.threads import begin
 
 
-# W1
+# guarantee: ordered-watches
 def test_changes_come_in_order(client):
     with client.watch() as watch:
         object_id = client.state.get_object_id("a", "A")
@@ -53,7 +55,7 @@ def test_changes_come_in_order(client):
     assert revisions == sorted(revisions)
 
 
-# W1
+# guarantee: ordered-watches
 def test_filters_and_where_to_begin(client, object_id):
     written = [client.state.set(object_id, f"key-{n}", b"%d" % n) for n in range(3)]
     client.state.set(object_id, "other", b"x")
@@ -69,7 +71,8 @@ def test_filters_and_where_to_begin(client, object_id):
         assert isinstance(next(watch).event, ChangeSourceChanged)
 
 
-# W1, W2: a stream that breaks or falls silent resumes on another node.
+# A stream that breaks or falls silent resumes on another node.
+# guarantee: ordered-watches, bounded-watch-history
 @pytest.mark.parametrize("fault", ["cut", "hold", "kill"])
 def test_watch_goes_on_elsewhere(request, namespace, fault):
     hidden_cluster = request.getfixturevalue(
@@ -106,7 +109,8 @@ def test_watch_goes_on_elsewhere(request, namespace, fault):
     report(f"python: watches that went on after {fault}", rounds)
 
 
-# B2: a child resumes from its parent's position on a new stream, and the parent continues too.
+# A child resumes from its parent's position on a new stream, and the parent continues too.
+# guarantee: fork-and-signal-safety
 def test_watch_goes_on_in_a_forked_child(client, monkeypatch):
     # The child must not wait until its parent's stream counts as silent.
     monkeypatch.setattr("holdfast.watch._SILENCE_SECONDS", NEVER)
@@ -126,7 +130,8 @@ def test_watch_goes_on_in_a_forked_child(client, monkeypatch):
     watch.close()
 
 
-# W2: 64 MiB are remembered, and 70 are written.
+# 64 MiB are remembered, and 70 are written.
+# guarantee: bounded-watch-history
 def test_history_is_bounded_and_says_where_it_begins():
     with run_cluster(1) as cluster, cluster.client() as client:
         object_id = client.state.get_object_id("a", "A")
@@ -160,7 +165,7 @@ def test_watch_of_an_address_that_is_none_says_so():
         Client("nonsense").watch()
 
 
-# S5
+# guarantee: compute-once
 def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client, object_id):
     running, ran = threading.Lock(), []
 
@@ -182,7 +187,7 @@ def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client, object_id
     assert {result.value for result in results} == {b"made"}
 
 
-# S5
+# guarantee: compute-once
 def test_next_one_creates_when_a_creator_fails(client, object_id):
     def fail(_):
         raise ZeroDivisionError
@@ -193,7 +198,8 @@ def test_next_one_creates_when_a_creator_fails(client, object_id):
     assert (created.created, created.value) == (True, b"made")
 
 
-# S5: the right is renewed while the callback runs, and another client's plain write wins.
+# The right is renewed while the callback runs, and another client's plain write wins.
+# guarantee: compute-once
 def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client, object_id):
     def create(creator):
         first_end = creator._life.until
@@ -207,7 +213,7 @@ def test_creator_keeps_its_right_and_is_told_when_it_is_lost(client, object_id):
     assert (created.created, created.value) == (False, b"plain")
 
 
-# S5
+# guarantee: compute-once
 def test_whoever_waits_for_a_creator_gives_up_in_time(client, object_id, cluster):
     with cluster.client(namespace=client.namespace) as other:
         has_right, may_end = threading.Event(), threading.Event()

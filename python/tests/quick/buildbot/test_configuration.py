@@ -1,4 +1,6 @@
-"""D9: a standby's configuration is compared with the active master's, without false alarms."""
+"""A standby's configuration is compared with the active master's, without false alarms."""
+
+# guarantee: one-active-master
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D12: the hash of a builder changes with what it does, and not with where it is written."""
+"""The hash of a builder changes with what it does, and not with where it is written."""
+
+# guarantee: resumed-builds-match
 
 from __future__ import annotations
 

@@ -13,7 +13,8 @@ HEARTBEAT = 60.0
 """Buildbot's heartbeat in seconds: a literal in ``BuildMaster.create_child_services``."""
 
 
-# B4: one master polls, and keeps polling.
+# One master polls, and keeps polling.
+# guarantee: one-poller-per-source
 def test_exactly_one_master_polls(pair):
     turns = len(pair.turns())
     at = now()
@@ -21,7 +22,8 @@ def test_exactly_one_master_polls(pair):
     assert len(pair.turns()) == turns
 
 
-# M7, B7: after kill -9 the other master has polled within the lease and half a second.
+# After kill -9 the other master has polled within the lease and half a second.
+# guarantee: prompt-takeover, polling-fails-over
 def test_killed_owner_is_followed(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):

@@ -1,7 +1,9 @@
-"""D15: whatever the plug-in holds back, a request gets only a worker that the site has chosen.
+"""Whatever the plug-in holds back, a request gets only a worker that the site has chosen.
 
 The distributor and its chooser are Buildbot's. The builder and the database are stand-ins.
 """
+
+# guarantee: site-policy-is-kept
 
 from __future__ import annotations
 

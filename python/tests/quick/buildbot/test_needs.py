@@ -1,4 +1,6 @@
-"""D11: a draining master takes the requests that its builds wait for, and no others."""
+"""A draining master takes the requests that its builds wait for, and no others."""
+
+# guarantee: lossless-clean-stop
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D8: writes that have waited for the database take effect in the order of their calls."""
+"""Writes that have waited for the database take effect in the order of their calls."""
+
+# guarantee: database-identity
 
 from __future__ import annotations
 

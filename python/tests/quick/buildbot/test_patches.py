@@ -1,4 +1,6 @@
-"""D19: a site's override of a hook gets its arguments, and may return anything."""
+"""A site's override of a hook gets its arguments, and may return anything."""
+
+# guarantee: custom-code-runs-unchanged
 
 from __future__ import annotations
 

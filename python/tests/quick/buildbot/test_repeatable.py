@@ -1,4 +1,6 @@
-"""D12: an interrupted step is repeated alone only if it cannot miss output that it judges."""
+"""An interrupted step is repeated alone only if it cannot miss output that it judges."""
+
+# guarantee: resumed-builds-match
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: the settings of a supervised master, its shared logs, and SQLite's errors."""
+"""The settings of a supervised master, its shared logs, and SQLite's errors."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

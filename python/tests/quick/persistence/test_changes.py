@@ -40,7 +40,8 @@ def test_change_of_a_plain_object_is_saved_with_the_whole(open_store, change):
     assert len(found) == 1 if change == "children" else found == new[change]
 
 
-# P3: otherwise a program that has a collection would revert what others have saved since.
+# Otherwise a program that has a collection would revert what others have saved since.
+# guarantee: atomic-saves
 @pytest.mark.parametrize("is_loaded", [False, True])
 def test_part_that_was_not_changed_is_not_saved_again(open_store, is_loaded):
     store, other = open_store(), open_store()

@@ -27,7 +27,7 @@ from tests.support.threads import begin, repeating
 LOWEST = "1000000000000000"
 
 
-# P1 P2
+# guarantee: unique-object-ids, store-operations
 def test_objects_come_back_as_they_were(open_store):
     store = open_store()
     job = Job("sleep 1")
@@ -41,7 +41,7 @@ def test_objects_come_back_as_they_were(open_store):
         assert not found.changed
 
 
-# P2
+# guarantee: store-operations
 def test_unknown_ids_are_load_errors(open_store):
     store = open_store()
     for unknown in (LOWEST, "", "1", "job.1", "../lock", "\uff11" * 16):
@@ -52,7 +52,7 @@ def test_unknown_ids_are_load_errors(open_store):
         assert not isinstance(error.value, StoreUnavailable)
 
 
-# P1
+# guarantee: unique-object-ids
 def test_object_keeps_its_id(open_store):
     store = open_store()
     job = Job("one")
@@ -69,7 +69,7 @@ def test_object_keeps_its_id(open_store):
     assert open_store().load(id_).command == "three"
 
 
-# P1
+# guarantee: unique-object-ids
 def test_ids_can_be_reserved(open_store):
     store = open_store()
     store.reserve(100)
@@ -81,7 +81,7 @@ def test_ids_can_be_reserved(open_store):
     assert other.save(Job("y")) not in ids
 
 
-# P2
+# guarantee: store-operations
 def test_replace_stores_a_copy(open_store):
     store = open_store()
     first, second = store.save(Job("first")), Job("second")
@@ -106,7 +106,7 @@ def test_replace_stores_a_copy(open_store):
     assert open_store().load(first).command == "second"
 
 
-# P2 P1
+# guarantee: store-operations, unique-object-ids
 def test_remove_is_silent_and_its_ids_are_gone(open_store):
     store = open_store()
     store.remove(LOWEST)
@@ -121,7 +121,7 @@ def test_remove_is_silent_and_its_ids_are_gone(open_store):
     assert store.save(Job("new")) > max(ids)
 
 
-# P1
+# guarantee: unique-object-ids
 def test_ids_that_were_not_given_out_are_refused(open_store):
     store = open_store()
     store.save(Job("first"))
@@ -137,7 +137,7 @@ def test_ids_that_were_not_given_out_are_refused(open_store):
     assert len(store.list()) == 1
 
 
-# P3
+# guarantee: atomic-saves
 def test_children_are_stored_on_their_own_and_once(open_store):
     store = open_store()
     shared = Job("shared")
@@ -154,7 +154,7 @@ def test_children_are_stored_on_their_own_and_once(open_store):
     assert open_store().load(shared.persistent_id).command == "shared"
 
 
-# P3
+# guarantee: atomic-saves
 def test_children_in_sets_and_as_keys(open_store):
     store = open_store()
     first, second = Job("first"), Job("second")
@@ -170,13 +170,13 @@ def test_children_in_sets_and_as_keys(open_store):
     assert {job.command: result for job, result in results.items()} == {"first": 1, "second": 2}
 
 
-# P5
+# guarantee: stores-from-uris
 def test_arguments_that_a_store_does_not_take_are_refused(open_store):
     with pytest.raises(TypeError, match="alow"):
         open_store(alow=["json.*"])
 
 
-# P3
+# guarantee: atomic-saves
 def test_missing_child_is_a_load_error_that_names_both(open_store):
     store = open_store()
     child = Job("child")
@@ -186,7 +186,8 @@ def test_missing_child_is_a_load_error_that_names_both(open_store):
         open_store().load(id_)
 
 
-# P3: an id assigned by another store means nothing in this store.
+# An id assigned by another store means nothing in this store.
+# guarantee: atomic-saves
 def test_children_that_this_store_does_not_know_are_saved(open_store):
     child = Job("child")
     open_store("other").save(child)
@@ -196,7 +197,7 @@ def test_children_that_this_store_does_not_know_are_saved(open_store):
     assert open_store().load(id_).children[0].command == "child"
 
 
-# P3
+# guarantee: atomic-saves
 def test_circles(open_store):
     store = open_store()
     parent, child = Job("parent"), Job("child")
@@ -219,7 +220,7 @@ def test_circles(open_store):
     assert found.children[0].children[0] is found
 
 
-# P3
+# guarantee: atomic-saves
 def test_deep_tree_needs_no_deep_stack(open_store):
     depth = scale(5_000, 1_050)
     chain = Job("0")
@@ -238,7 +239,7 @@ def test_deep_tree_needs_no_deep_stack(open_store):
     assert steps == depth
 
 
-# P3
+# guarantee: atomic-saves
 @pytest.mark.parametrize("protocol", [2, 4, 5])
 def test_objects_of_all_kinds(open_store, protocol):
     store = open_store(protocol=protocol)
@@ -273,7 +274,7 @@ def test_cyclic_collector_rests_while_objects_are_made(open_store):
     assert gc.isenabled()
 
 
-# P3 G9
+# guarantee: atomic-saves, bounded-resources
 def test_nothing_is_stored_if_one_object_cannot_be(open_store):
     store = open_store()
     loop = classes.Pair(None, None)
@@ -288,7 +289,7 @@ def test_nothing_is_stored_if_one_object_cannot_be(open_store):
     assert store.list() == []
 
 
-# P1
+# guarantee: unique-object-ids
 def test_two_objects_of_one_id_are_refused(open_store):
     store = open_store()
     id_ = store.save(Job("one"))
@@ -299,7 +300,7 @@ def test_two_objects_of_one_id_are_refused(open_store):
         store.save(Job("root", *twins))
 
 
-# P2
+# guarantee: store-operations
 def test_lists_are_filtered_and_in_order(open_store):
     store = open_store(extra_fields={"first": lambda job: job.command[0]})
     ids = [store.save(Job(command)) for command in ("alpha", "beta", "apple")]
@@ -315,7 +316,7 @@ def test_lists_are_filtered_and_in_order(open_store):
     assert (listed.id, listed.metadata, listed.body_bytes) == (plain, {"first": "b", "ö": ""}, 0)
 
 
-# P2
+# guarantee: store-operations
 def test_base_class_cannot_list():
     class Minimal(Store):
         load = remove = replace = save = None
@@ -324,7 +325,7 @@ def test_base_class_cannot_list():
         Minimal().list()
 
 
-# P3
+# guarantee: atomic-saves
 @pytest.mark.parametrize("size", [0, 1, 524_288, 524_289, 3_000_000])
 def test_plain_objects_of_all_sizes(open_store, size):
     body = bytes(range(256)) * (size // 256) + bytes(size % 256)
@@ -337,7 +338,7 @@ def test_plain_objects_of_all_sizes(open_store, size):
     assert [found.children[0].body, found.children[0] is found.children[1]] == [b"child", True]
 
 
-# P1
+# guarantee: unique-object-ids
 def test_ids_of_stores_that_save_together_differ(open_store):
     per_thread = scale(500, 50)
 
@@ -350,7 +351,8 @@ def test_ids_of_stores_that_save_together_differ(open_store):
     assert len(found) == 4 * per_thread
 
 
-# P1 P4 G4: a forked child never uses the ids that its parent has reserved.
+# A forked child never uses the ids that its parent has reserved.
+# guarantee: fork-safe-ids
 def test_ids_over_a_fork(open_store):
     store = open_store()
     ids = [store.save(Job("before"))]
@@ -369,7 +371,8 @@ def test_ids_over_a_fork(open_store):
     assert store.list() == sorted(ids)
 
 
-# P3: a load never shows a part of a save.
+# A load never shows a part of a save.
+# guarantee: atomic-saves
 def test_tree_is_seen_whole(open_store):
     writer = open_store()
     children = [Job("0") for _ in range(3)]
@@ -394,7 +397,7 @@ def test_tree_is_seen_whole(open_store):
     assert [seen for seen in loads if len(seen) != 1] == []
 
 
-# P4
+# guarantee: fork-safe-ids
 def test_what_is_loaded_is_the_same_until_it_is_forgotten(open_store):
     store = open_store()
     child = Job("child")

@@ -88,7 +88,7 @@ def test_file_is_as_documented(tmp_path):
     assert (tmp_path / "next-id").read_text() == f"{upcoming}crc32 {checksum:08x}\n"
 
 
-# P3
+# guarantee: atomic-saves
 def test_all_or_none_of_several_objects_are_in(directory):
     assert bodies(directory) == []
     assert not directory.path.exists(), "it is not made by looking"
@@ -101,7 +101,8 @@ def test_all_or_none_of_several_objects_are_in(directory):
     assert os.listdir(directory.path / "aside") == []
 
 
-# P3: a process that dies at any step of a commit.
+# A process that dies at any step of a commit.
+# guarantee: atomic-saves
 def test_whoever_comes_next_finishes_what_is_in(directory):
     put(directory, "old", 3)
     for moved in range(4):
@@ -145,7 +146,7 @@ def test_damage_anywhere_is_seen_and_named(tmp_path):
         store.load(str(HIGHEST))
 
 
-# P1
+# guarantee: unique-object-ids
 def test_blocks_of_ids_follow_each_other_and_the_clock(directory):
     with directory.writing() as locked:
         assert next_id.lease(locked, 64, 0) == range(LOWEST, LOWEST + 64)
@@ -158,7 +159,8 @@ def test_blocks_of_ids_follow_each_other_and_the_clock(directory):
             next_id.lease(locked, 1, 2**40)
 
 
-# P1: the directory was replaced with an older copy.
+# The directory was replaced with an older copy.
+# guarantee: unique-object-ids
 def test_restored_directory_gives_no_id_out_again(tmp_path):
     store = FilesystemStore(tmp_path / "now")
     first = store.save(Job("first"))
@@ -172,7 +174,7 @@ def test_restored_directory_gives_no_id_out_again(tmp_path):
     assert FilesystemStore(tmp_path / "now").load(first).command == "first"
 
 
-# P1
+# guarantee: unique-object-ids
 def test_damage_of_the_next_id_is_told_and_its_loss_made_good(directory):
     path = directory.path / "next-id"
     with directory.writing() as locked:

@@ -12,7 +12,7 @@ def location(text):
     return Location.of(Uri.parse(text))
 
 
-# P5
+# guarantee: stores-from-uris
 def test_uri_says_where_the_cluster_is():
     made = location("holdfast://a:1,b/site?peers=c:3,[::1]:4&timeout_s=2.5")
     assert made.endpoints == ("a:1", "b:7480", "c:3", "[::1]:4")
@@ -25,7 +25,7 @@ def test_uri_says_where_the_cluster_is():
     assert location("holdfast://a:1/n?timeout_s=3600").session_idle == 7200
 
 
-# P5 G11
+# guarantee: stores-from-uris, checked-input
 @pytest.mark.parametrize(
     ("uri", "said"),
     [

@@ -34,7 +34,7 @@ def test_long_bodies_are_cut_and_named_behind():
     assert names == [Objects((2, 3), has_chunks=True)]
 
 
-# G9
+# guarantee: bounded-resources
 def test_messages_hold_no_more_than_they_may():
     bodies, names = plan(records(*[0] * (OBJECTS_MAX + 1)))
     assert [len(batch.places) for batch in bodies] == [OBJECTS_MAX, 1]
@@ -46,7 +46,7 @@ def test_messages_hold_no_more_than_they_may():
     assert [batch.places for batch in plan(records(*full))[0]] == [(0,), (1,)]
 
 
-# G9
+# guarantee: bounded-resources
 @pytest.mark.parametrize(("size", "room"), [(CHUNK_BYTES, WINDOW_BYTES // CHUNK_BYTES), (1, 64)])
 def test_no_more_is_on_its_way_than_may_be(size, room):
     assert WINDOW_PIECES == 64

@@ -15,7 +15,8 @@ from holdfast.persistence import (
 )
 
 
-# P5: the same cases as the Rust client's.
+# The same cases as the Rust client's.
+# guarantee: stores-from-uris
 @pytest.mark.parametrize(
     ("text", "parts"),
     [
@@ -47,7 +48,7 @@ def test_what_stands_for_no_text_is_refused(text):
         Uri.parse(text)
 
 
-# P5
+# guarantee: stores-from-uris
 def test_bare_path_means_a_file(tmp_path):
     for uri in (str(tmp_path / "x"), f"file://{tmp_path}/x", f"file://localhost{tmp_path}/x"):
         store = make_store(uri)
@@ -62,13 +63,13 @@ def test_files_that_are_not_here_are_refused(uri):
         make_store(uri)
 
 
-# P5
+# guarantee: stores-from-uris
 def test_unknown_scheme_lists_those_that_are_known():
     with pytest.raises(UnknownScheme, match=r"unknown scheme 'nope' in 'nope://x'; .*: file"):
         make_store("nope://x")
 
 
-# P5
+# guarantee: stores-from-uris
 def test_registered_constructor_makes_the_stores_of_its_scheme():
     made = []
 

@@ -1,4 +1,6 @@
-"""P3: a save compares all that it can reach, except the siblings in a large collection."""
+"""A save compares all that it can reach, except the siblings in a large collection."""
+
+# guarantee: atomic-saves
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""P1: a store takes any object that pickles, and ``Persistable`` takes any arguments."""
+"""A store takes any object that pickles, and ``Persistable`` takes any arguments."""
+
+# guarantee: unique-object-ids
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D17: ``up``, ``found`` and ``restore`` can be repeated, and delete no data of a site."""
+"""``up``, ``found`` and ``restore`` can be repeated, and delete no data of a site."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D18: a deploy takes effect, fails, or says what it waits for."""
+"""A deploy takes effect, fails, or says what it waits for."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

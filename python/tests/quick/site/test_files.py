@@ -1,4 +1,6 @@
-"""D17: the files of a machine follow the settings, and keep none of the example's values."""
+"""The files of a machine follow the settings, and keep none of the example's values."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D17: ``up`` deletes only what it has installed, and nothing on storage that masters share."""
+"""``up`` deletes only what it has installed, and nothing on storage that masters share."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

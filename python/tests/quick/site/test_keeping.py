@@ -1,4 +1,6 @@
-"""D17: a second run replaces no secret, and a failed backup destroys no earlier one."""
+"""A second run replaces no secret, and a failed backup destroys no earlier one."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D17: a mistake in ``site.conf`` is named before anything changes."""
+"""A mistake in ``site.conf`` is named before anything changes."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

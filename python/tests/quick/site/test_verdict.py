@@ -1,4 +1,6 @@
-"""D17: a site that could not survive the loss of a machine says so."""
+"""A site that could not survive the loss of a machine says so."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ def content(size: int) -> Content:
     return Content(Codec.BYTES, bytes(size))
 
 
-# G9
+# guarantee: bounded-resources
 def test_too_many_keys_are_refused_before_anything_is_sent() -> None:
     plan = Plan()
     for number in range(TRANSACTION_KEYS_MAX):
@@ -25,7 +25,7 @@ def test_too_many_keys_are_refused_before_anything_is_sent() -> None:
         plan.check()
 
 
-# G9
+# guarantee: bounded-resources
 def test_too_large_a_value_is_refused_before_anything_is_sent() -> None:
     Plan().put(0, content(VALUE_BYTES_MAX)).check()
     limit = "a value has 1,048,577 bytes; the limit is 1,048,576"
@@ -35,7 +35,7 @@ def test_too_large_a_value_is_refused_before_anything_is_sent() -> None:
     assert caught.value.fields == {"field": "bytes", "actual": "1048577", "allowed": "1048576"}
 
 
-# G9
+# guarantee: bounded-resources
 @pytest.mark.parametrize("excess", [0, 1])
 def test_too_many_bytes_are_refused_before_anything_is_sent(excess: int) -> None:
     plan = Plan()

@@ -33,7 +33,7 @@ def set_all(copies: Collection, value: Any) -> None:
         copy.set(value)
 
 
-# T1
+# guarantee: versioned-variables
 def test_reading_is_no_write(store: Store) -> None:
     revision = store.read().revision
     absent = store.usevar("x")
@@ -43,7 +43,7 @@ def test_reading_is_no_write(store: Store) -> None:
     assert store.read().revision == revision
 
 
-# T2
+# guarantee: atomic-commits
 def test_copy_follows_what_was_committed_of_it(store: Store) -> None:
     copy = store.usevar("x")
     copy.set(1)
@@ -55,7 +55,7 @@ def test_copy_follows_what_was_committed_of_it(store: Store) -> None:
     assert copy.mod_revision > first
 
 
-# T3
+# guarantee: commit-outcomes
 def test_conflict_says_what_is_there(stores: Stores) -> None:
     copy, theirs = stores().usevar("x"), stores().usevar("x")
     theirs.set("theirs")
@@ -73,7 +73,8 @@ def test_conflict_says_what_is_there(stores: Stores) -> None:
         copy.commit()
 
 
-# T2: versions are modification revisions, which are never reused.
+# Versions are modification revisions, which are never reused.
+# guarantee: atomic-commits
 def test_variable_that_was_deleted_and_created_again_is_another_one(store: Store) -> None:
     put(store, "x", 1)
     stale, copy = store.usevar("x"), store.usevar("x")
@@ -99,7 +100,7 @@ def test_clone_is_a_copy_of_its_own(store: Store) -> None:
         copy.commit()
 
 
-# T2
+# guarantee: atomic-commits
 def test_version_from_the_future_is_refused(store: Store) -> None:
     copy = store.usevar("x")
     copy.version = 7
@@ -109,7 +110,8 @@ def test_version_from_the_future_is_refused(store: Store) -> None:
     assert store.keys() == []
 
 
-# T2: programs do this to overwrite unconditionally.
+# Programs do this to overwrite unconditionally.
+# guarantee: atomic-commits
 def test_version_that_is_set_is_what_is_compared(store: Store) -> None:
     copy = store.usevar("x")
     put(store, "x", 1)
@@ -119,7 +121,7 @@ def test_version_that_is_set_is_what_is_compared(store: Store) -> None:
     assert (copy.version, store.usevar("x").value) == (2, 2)
 
 
-# T2
+# guarantee: atomic-commits
 def test_collection_is_written_whole_or_not(store: Store) -> None:
     one, two = store.using("a", "b", "c"), store.using("a", "b", "c")
     set_all(one, 1)
@@ -137,7 +139,8 @@ def test_collection_is_written_whole_or_not(store: Store) -> None:
     assert store.snapshot().values() == {"a": 1, "b": 3, "c": 1}
 
 
-# T1: one consistent snapshot, in which one key has one copy.
+# One consistent snapshot, in which one key has one copy.
+# guarantee: versioned-variables
 def test_keys_that_are_equal_have_one_copy(store: Store) -> None:
     copies = store.using(1, "a", 1.0, True, b"a")
     assert list(copies) == [1, "a", b"a"]
@@ -146,7 +149,7 @@ def test_keys_that_are_equal_have_one_copy(store: Store) -> None:
     assert store.keys() == [1, "a", b"a"]
 
 
-# T4
+# guarantee: isolated-transactions
 def test_only_what_has_changed_is_written_if_asked(stores: Stores) -> None:
     put(stores(), "common", {"spelt": "by others"})
     store = stores(writes=Writes.CHANGED)
@@ -170,7 +173,8 @@ def test_only_what_has_changed_is_written_if_asked(stores: Stores) -> None:
         stale.commit()
 
 
-# T2: an in-place modification counts as a change.
+# An in-place modification counts as a change.
+# guarantee: atomic-commits
 def test_value_that_is_worked_on_has_changed(stores: Stores) -> None:
     store = stores(writes=Writes.CHANGED)
     # As another language might encode it.
@@ -186,7 +190,7 @@ def test_value_that_is_worked_on_has_changed(stores: Stores) -> None:
     assert (copy.version, store.usevar("x").value) == (2, [1, 2, 3])
 
 
-# G9
+# guarantee: bounded-resources
 def test_largest_value_is_kept_and_a_larger_one_refused(store: Store) -> None:
     copy = store.usevar("x")
     copy.set(bytes(1 << 20))
@@ -220,7 +224,8 @@ def test_value_that_is_not_read_here_can_be_replaced(stores: Stores) -> None:
     assert stores().usevar("x").value == 5
 
 
-# T1: any bytes are a valid key.
+# Any bytes are a valid key.
+# guarantee: versioned-variables
 def test_key_that_is_no_encoding_is_a_key(store: Store) -> None:
     key = RawKey(b"\xff made elsewhere")
     put(store, key, 1)
@@ -228,7 +233,7 @@ def test_key_that_is_no_encoding_is_a_key(store: Store) -> None:
     assert store.usevar(key).value == 1
 
 
-# T5
+# guarantee: consistent-variable-listings
 def test_listings_are_of_what_begins_so_in_order(store: Store) -> None:
     for number, key in enumerate([("b", 1), "b", ("a",), ("a", 2), ("a", 10), 5, None]):
         put(store, key, number)
@@ -243,7 +248,7 @@ def test_listings_are_of_what_begins_so_in_order(store: Store) -> None:
     assert store.snapshot("none so").variables == ()
 
 
-# T1
+# guarantee: versioned-variables
 def test_reads_are_in_the_order_asked_for_at_one_revision(store: Store) -> None:
     put(store, "a", 1)
     read = store.read("b", "a")

@@ -1,4 +1,6 @@
-"""Keys: the test vectors that all languages share, and cases they cannot express (T6)."""
+"""Keys: the test vectors that all languages share, and cases they cannot express."""
+
+# guarantee: portable-keys
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def test_bytes_no_key_is_encoded_to_are_a_key_of_their_own() -> None:
         assert keys.encode(key) == encoded
 
 
-# T6
+# guarantee: portable-keys
 def test_what_is_no_key_is_refused() -> None:
     messages = {
         "number too large": "an int in a key has 8,193 bits; the limit is 8,192",
@@ -68,7 +70,8 @@ def test_what_is_no_key_is_refused() -> None:
             keys.encode(not_a_number)
 
 
-# T6: the same type error whether or not a dict would accept the key.
+# The same type error whether or not a dict would accept the key.
+# guarantee: portable-keys
 @pytest.mark.parametrize(
     "other", [[], {}, frozenset(), 1j, object(), bytearray(b"x"), ("a", ["b"])]
 )

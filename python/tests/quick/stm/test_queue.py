@@ -91,7 +91,8 @@ def test_a_long_wait_ends_without_a_turn(monkeypatch: pytest.MonkeyPatch) -> Non
     assert not places._places
 
 
-# B2: threads that wait in the queue are not in the child.
+# Threads that wait in the queue are not in the child.
+# guarantee: fork-and-signal-safety
 def test_forks_child_begins_with_empty_lines() -> None:
     places = Queue()
     turn = taken(places.take({b"1": WRITES}))
@@ -119,7 +120,8 @@ def test_interrupted_wait_leaves_the_queue(monkeypatch: pytest.MonkeyPatch) -> N
     assert not places._places
 
 
-# B2: Ctrl-C may arrive before the turn is released.
+# Ctrl-C may arrive before the turn is released.
+# guarantee: fork-and-signal-safety
 def test_turn_that_nobody_has_holds_nobody_up() -> None:
     places = Queue()
     places.take({b"1": WRITES})

@@ -1,4 +1,6 @@
-"""One run of a transaction: what it commits at each isolation level (T4)."""
+"""One run of a transaction: what it commits at each isolation level."""
+
+# guarantee: isolated-transactions
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Transactions on a cluster: what a function sees, and that its writes are applied once (T4)."""
+"""Transactions on a cluster: what a function sees, and that its writes are applied once."""
+
+# guarantee: isolated-transactions
 
 from __future__ import annotations
 
@@ -207,7 +209,8 @@ def test_function_that_swallows_an_interrupt_runs_again(store: Store, other: Sto
     assert store.usevar("y").value == 2
 
 
-# T4: blocking retry, on a watch.
+# Blocking retry, on a watch.
+# guarantee: isolated-transactions
 @pytest.mark.parametrize("watched", [1, 100])
 def test_retry_waits_until_something_that_was_read_changes(
     store: Store, other: Store, watched: int
@@ -340,7 +343,8 @@ def test_delete_says_whether_it_was_there(store: Store) -> None:
     assert store.read().revision == revision, "nothing to write"
 
 
-# T5: the whole snapshot is at one revision, whatever is committed meanwhile.
+# The whole snapshot is at one revision, whatever is committed meanwhile.
+# guarantee: consistent-variable-listings
 def test_snapshots_are_of_one_revision(store: Store, other: Store) -> None:
     rounds = 0
 

@@ -20,7 +20,8 @@ NAMES = [module.name for module in pkgutil.iter_modules(wire.__path__) if module
 
 
 def test_protobuf_is_one_that_we_support() -> None:
-    """B1: 5.29 to 7."""
+    """5.29 to 7."""
+    # guarantee: one-package
     major, minor = map(int, google.protobuf.__version__.split(".")[:2])
     assert (5, 29) <= (major, minor) < (8, 0)
     report(f"messages load with protobuf {major}.{minor}", f"{len(NAMES)} files")
@@ -28,7 +29,8 @@ def test_protobuf_is_one_that_we_support() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_definitions_lie_in_the_package(name: str) -> None:
-    """B1: there is no stray ``holdfast.v1`` module."""
+    """There is no stray ``holdfast.v1`` module."""
+    # guarantee: one-package
     module = importlib.import_module(f"holdfast._wire.{name}")
     assert module.DESCRIPTOR.package == "holdfast.v1"
     for message in module.DESCRIPTOR.message_types_by_name:

@@ -1,4 +1,6 @@
-"""B2 in a child that was forked in C, where Python's fork hooks do not run."""
+"""The client works in a child that was forked in C, where Python's fork hooks do not run."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 

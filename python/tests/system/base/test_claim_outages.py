@@ -1,4 +1,6 @@
-"""Clean-ups outlast an outage (C8), and an abandoned write follows no later one (G13)."""
+"""Clean-ups outlast an outage, and an abandoned write follows no later one."""
+
+# guarantee: clean-cancellation, no-late-write
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Masters claim, cancel and write at random, while connections stall and leaders die (C8, G13).
+"""Masters claim, cancel and write at random, while connections stall and leaders die.
 
 - A caller that is told "held" is the cluster's owner.
 - Each waiter gets a free change source.
@@ -7,6 +7,8 @@
 
 A seed fixes each actor's choices, but not their timing. ``HOLDFAST_SEED`` is ``N`` or ``N..M``.
 """
+
+# guarantee: clean-cancellation, no-late-write
 
 from __future__ import annotations
 

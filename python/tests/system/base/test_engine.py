@@ -1,4 +1,6 @@
-"""Calls reach one definite outcome, whatever happens to nodes and connections (G3, G4, G5)."""
+"""Calls reach one definite outcome, whatever happens to nodes and connections."""
+
+# guarantee: exactly-once, three-outcomes
 
 from __future__ import annotations
 
@@ -99,7 +101,7 @@ def test_cluster_and_namespace_come_from_the_environment(monkeypatch):
     assert client.in_namespace("third").engine is client.engine
 
 
-# B2
+# guarantee: fork-and-signal-safety
 def test_nothing_connects_before_the_first_call():
     threads = set(threading.enumerate())
     with Client("127.0.0.1:1") as client:
@@ -108,7 +110,7 @@ def test_nothing_connects_before_the_first_call():
         assert client.engine._runtimes == {}
 
 
-# G5, G11
+# guarantee: three-outcomes, checked-input
 @pytest.mark.parametrize("address", ["nonsense", "host:port", "a/b:1", ":1", "h:0", "1::2:3"])
 def test_bad_address_is_named_by_the_first_call(address):
     client = Client(address)
@@ -120,7 +122,7 @@ def test_bad_address_is_named_by_the_first_call(address):
     assert not refused.value.has_answer
 
 
-# G5
+# guarantee: three-outcomes
 def test_unreachable_cluster_definitely_applied_nothing():
     client = Client(["127.0.0.1:1", "127.0.0.1:2"], deadline=expiring(0.3))
     began = time.monotonic()
@@ -133,7 +135,8 @@ def test_unreachable_cluster_definitely_applied_nothing():
     ]
 
 
-# G5: an endpoint's error from before it fell silent may be the cause, so it is kept.
+# An endpoint's error from before it fell silent may be the cause, so it is kept.
+# guarantee: three-outcomes
 def test_silence_does_not_hide_what_happened_before():
     with socket.create_server(("127.0.0.1", 0)) as node, ThreadPoolExecutor() as pool:
         client = Client(f"127.0.0.1:{node.getsockname()[1]}", deadline=expiring(1))
@@ -143,7 +146,8 @@ def test_silence_does_not_hide_what_happened_before():
             reading.result()
 
 
-# G5: a write without an answer has an unknown outcome.
+# A write without an answer has an unknown outcome.
+# guarantee: three-outcomes
 def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
     hidden_cluster.proxies.flow(down=Flow.DROP)
@@ -157,7 +161,8 @@ def test_lost_replies_are_an_unknown_outcome(behind, hidden_cluster):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# G5: so does a write sent before the connection broke, even though no node is reachable.
+# So does a write sent before the connection broke, even though no node is reachable.
+# guarantee: three-outcomes
 def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
     client, object_id = behind
     hidden_cluster.proxies.flow(down=Flow.DROP)
@@ -169,7 +174,8 @@ def test_broken_connections_are_an_unknown_outcome(behind, hidden_cluster):
         writing.result()
 
 
-# G5: a held request is applied only once it gets through.
+# A held request is applied only once it gets through.
+# guarantee: three-outcomes
 def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     client, object_id = behind
     first = client.state.set(object_id, "count", b"0")
@@ -198,7 +204,8 @@ def test_open_write_is_settled_once_under_its_number(behind, hidden_cluster):
     assert client.state.get(object_id, "count").mod_revision == settled.mod_revision
 
 
-# T3: a write that was definitely never sent fails when the budget ends, with a known outcome.
+# A write that was definitely never sent fails when the budget ends, with a known outcome.
+# guarantee: commit-outcomes
 def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
@@ -215,8 +222,9 @@ def test_budget_ends_a_write_that_reached_nobody(behind, hidden_cluster):
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# G4: an unmarked attempt may be answered without a log entry, and a marked attempt that arrives
+# An unmarked attempt may be answered without a log entry, and a marked attempt that arrives
 # later would then still be applied. So the client waits for the marked attempt's response.
+# guarantee: exactly-once
 @pytest.mark.usefixtures("no_probes")
 def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behind, hidden_cluster):
     client, object_id = behind
@@ -244,7 +252,7 @@ def test_answer_to_the_first_copy_is_not_enough_while_another_is_on_its_way(behi
     assert writing.result(HANG).written
 
 
-# G4
+# guarantee: exactly-once
 @pytest.mark.usefixtures("no_probes")
 def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
     client, object_id = behind
@@ -264,7 +272,7 @@ def test_late_copy_of_a_write_given_up_changes_nothing(behind, hidden_cluster):
         assert other.state.get(object_id, "key").value == b"after"
 
 
-# G4
+# guarantee: exactly-once
 def test_write_257_waits_for_the_first_one(behind):
     client, object_id = behind
     client.state.set(object_id, "key", b"0")
@@ -281,7 +289,7 @@ def test_write_257_waits_for_the_first_one(behind):
     assert going.result(HANG).written
 
 
-# G4
+# guarantee: exactly-once
 def test_write_is_never_moved_to_another_session(behind, hidden_cluster):
     client, object_id = behind
     client.state.set(object_id, "key", b"1")
@@ -297,7 +305,7 @@ def test_write_is_never_moved_to_another_session(behind, hidden_cluster):
     assert client.engine.runtime.sessions._current.id > session.id
 
 
-# G11
+# guarantee: checked-input
 def test_session_idle_has_bounds(cluster):
     for idle in (9.9, 86_401.0):
         client = cluster.client(session_idle=idle)
@@ -316,7 +324,8 @@ def test_cancelled_call_is_given_up(behind, hidden_cluster):
     assert client.engine.runtime.sessions._current._first_incomplete() > 1
 
 
-# G3, G4: a compare-and-set counter is exact if every call is applied exactly once.
+# A compare-and-set counter is exact if every call is applied exactly once.
+# guarantee: any-node-serves, exactly-once
 def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
     for proxy in hidden_cluster.proxies:
         proxy.loss = 0.02
@@ -338,7 +347,7 @@ def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
     report("python: connections that broke under the exact counter", connections)
 
 
-# G3
+# guarantee: any-node-serves
 @pytest.mark.usefixtures("no_probes")
 def test_writes_go_around_a_hanging_leader(electing_cluster, namespace):
     leader, endpoints = electing_cluster.leader(), electing_cluster.endpoints
@@ -370,7 +379,7 @@ def test_writes_go_around_a_hanging_leader(electing_cluster, namespace):
     assert new_took < max(bound(1.0), ready + 0.35)
 
 
-# G3, G4
+# guarantee: any-node-serves, exactly-once
 @pytest.mark.usefixtures("no_probes")
 def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, monkeypatch):
     client, object_id = behind
@@ -389,7 +398,7 @@ def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, mo
     ]
 
 
-# G3
+# guarantee: any-node-serves
 @pytest.mark.timed
 def test_far_nodes_get_few_copies(behind, hidden_cluster):
     client, object_id = behind
@@ -418,7 +427,8 @@ def test_slow_first_answer_is_no_reason_to_wait_for_a_silent_node(hidden_cluster
         assert pool.endpoint_check.is_certain
 
 
-# N5, G5: acknowledged writes survive, and a call is delayed for the length of the election.
+# Acknowledged writes survive, and a call is delayed for the length of the election.
+# guarantee: leader-failover, three-outcomes
 def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
     gaps = []
     with electing_cluster.client(namespace=namespace, deadline=HANG) as client:
@@ -437,7 +447,7 @@ def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
     assert sorted(gaps)[len(gaps) // 2] < bound(1.5)
 
 
-# B2
+# guarantee: fork-and-signal-safety
 def test_forked_children_go_on_with_sessions_of_their_own(client, object_id):
     session = client.engine.runtime.sessions._current.id
 
@@ -458,7 +468,8 @@ def _write_in_child(client, object_id, session, n):
     assert client.engine.runtime.sessions._current.id != session
 
 
-# G4: a session never crosses a fork.
+# A session never crosses a fork.
+# guarantee: exactly-once
 def test_child_cannot_settle_its_parents_write(client, object_id):
     request = _set(client, object_id, "key", b"1")
     pending = client.engine.begin(calls.SET_STATE, request).result()
@@ -471,7 +482,8 @@ def test_child_cannot_settle_its_parents_write(client, object_id):
     assert pending.send().result().written
 
 
-# G5: an unreadable response says nothing about the outcome of a write.
+# An unreadable response says nothing about the outcome of a write.
+# guarantee: three-outcomes
 def test_response_that_cannot_be_read_is_an_unknown_outcome(client, object_id, caplog):
     damaged = SimpleNamespace(FromString=lambda message: SetStateResponse.FromString(message[1:]))
     odd = calls.Call("State", "SetState", state_pb2.SetStateRequest, damaged)
@@ -482,7 +494,8 @@ def test_response_that_cannot_be_read_is_an_unknown_outcome(client, object_id, c
     assert client.state.get(object_id, "key").value == b"1"
 
 
-# B2: the node sees the connection close when the parent exits, even if children are still running.
+# The node sees the connection close when the parent exits, even if children are still running.
+# guarantee: fork-and-signal-safety
 def test_child_does_not_hold_its_parents_connections(client):
     client.state.get_object_id("a", "A")
     inherited = [

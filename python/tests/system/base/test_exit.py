@@ -1,4 +1,6 @@
-"""B2: interpreter shutdown, and cleanup when a client closes or a process exits."""
+"""Interpreter shutdown, and cleanup when a client closes or a process exits."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 

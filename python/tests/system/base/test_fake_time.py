@@ -1,4 +1,6 @@
-"""B2: leases and time-outs follow the real time, whatever a program's tests do to the clock."""
+"""Leases and time-outs follow the real time, whatever a program's tests do to the clock."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""B2 in a program that gevent has monkey-patched."""
+"""The client works in a program that gevent has monkey-patched."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 

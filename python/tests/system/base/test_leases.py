@@ -1,4 +1,6 @@
-"""A holder learns that its lease is lost before the cluster reassigns its claims (M3 to M7)."""
+"""A holder learns that its lease is lost before the cluster reassigns its claims."""
+
+# guarantee: holder-knows-first
 
 from __future__ import annotations
 
@@ -33,7 +35,7 @@ def source(client):
     return client.changesources.find_id("repo")
 
 
-# M3, M6
+# guarantee: one-lease-per-master, lease-grace
 @pytest.mark.parametrize("has_grace", [False, True])
 def test_lease_is_renewed_for_as_long_as_it_is_held(client, has_grace):
     ttl = lasting(scale(0.5, 1.0))
@@ -52,7 +54,7 @@ def test_lease_is_renewed_for_as_long_as_it_is_held(client, has_grace):
         lease.close()
 
 
-# M3
+# guarantee: one-lease-per-master
 def test_second_instance_is_refused_and_the_same_one_takes_over(client):
     instance = Instance.random()
     first = client.hold_lease("one", instance, lasting(1.5))
@@ -67,7 +69,8 @@ def test_second_instance_is_refused_and_the_same_one_takes_over(client):
     second.close()
 
 
-# M2: the loss is reported on a separate thread, even if the program never checks.
+# The loss is reported on a separate thread, even if the program never checks.
+# guarantee: deactivation-frees-claims
 def test_owner_is_told_when_the_cluster_ends_the_lease(client):
     told = []
     has_told = threading.Event()
@@ -85,7 +88,8 @@ def test_owner_is_told_when_the_cluster_ends_the_lease(client):
         lease.check()
 
 
-# M5: the loss is reported when it happens, even if the next renewal is far off.
+# The loss is reported when it happens, even if the next renewal is far off.
+# guarantee: holder-knows-first
 def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     monkeypatch.setattr("holdfast.lease.TICK", 3600.0)
     lease = _hold(client, "one")
@@ -93,7 +97,8 @@ def test_loss_is_told_whatever_the_renewals_wait_for(client, monkeypatch):
     assert lease.wait_lost(HANG) == Loss.EXPIRED
 
 
-# M5, C4: there are never two owners, even if the holder is cut off.
+# There are never two owners, even if the holder is cut off.
+# guarantee: holder-knows-first, one-owner
 def test_holder_that_is_cut_off_knows_before_another_owns(hidden_cluster, namespace):
     margins = []
     instance = Instance.random()
@@ -171,7 +176,8 @@ class _Holder:
         self.process.stdout.close()
 
 
-# M5: a stopped process that resumes finds its lease lost before it does anything else.
+# A stopped process that resumes finds its lease lost before it does anything else.
+# guarantee: holder-knows-first
 def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespace, source):
     with (
         _Holder(cluster.endpoints, namespace, "one", lasting(1.0)) as holder,
@@ -184,7 +190,7 @@ def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespac
         assert holder.ask() == ["False", "Loss.EXPIRED"]
 
 
-# M7
+# guarantee: prompt-takeover
 def test_waiting_master_owns_after_a_kill(cluster, client, namespace, source):
     took = []
     for _ in range(scale(10, 1)):
@@ -215,7 +221,7 @@ def _wait_until_queued(client, source, holder):
     wait_until(is_queued, "it is in the queue")
 
 
-# M6
+# guarantee: lease-grace
 def test_grace_frees_what_a_killed_holder_had(cluster, client, namespace, source):
     took = []
     for _ in range(scale(10, 1)):
@@ -239,7 +245,8 @@ def _has_full_time(client, source):
     return client.changesources.get(source).claimant.lease_remaining > HANG
 
 
-# M6: a broken connection does not end the lease, as long as another node is reachable.
+# A broken connection does not end the lease, as long as another node is reachable.
+# guarantee: lease-grace
 def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", ttl=10.0, grace=lasting(2.0))
@@ -251,7 +258,8 @@ def test_lease_with_grace_outlives_broken_connections(hidden_cluster, namespace)
         lease.close()
 
 
-# M6, N4: a node that shuts down cleanly does not shorten the lease.
+# A node that shuts down cleanly does not shorten the lease.
+# guarantee: lease-grace, graceful-shutdown
 def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, caplog):
     with electing_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", ttl=10.0, grace=lasting(3.0))
@@ -264,7 +272,8 @@ def test_lease_with_grace_outlives_nodes_that_stop(electing_cluster, namespace, 
     assert "has failed" not in caplog.text
 
 
-# M6, N4: the node announces its shutdown, so the holder need not renew first to detach from it.
+# The node announces its shutdown, so the holder need not renew first to detach from it.
+# guarantee: lease-grace, graceful-shutdown
 @pytest.mark.usefixtures("no_probes")
 def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace):
     proxy, address = electing_cluster.proxies[0], electing_cluster.endpoints[0]
@@ -281,7 +290,8 @@ def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace
         lease.close()
 
 
-# M6: a node that sees a connection break cannot end a lease that has been renewed since.
+# A node that sees a connection break cannot end a lease that has been renewed since.
+# guarantee: lease-grace
 def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
     hidden_cluster, namespace, monkeypatch
 ):
@@ -296,7 +306,8 @@ def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
         lease.close()
 
 
-# M6: a holder that is cut off for the grace period stops by itself, long before the TTL.
+# A holder that is cut off for the grace period stops by itself, long before the TTL.
+# guarantee: lease-grace
 def test_holder_with_grace_stops_when_it_is_cut_off(hidden_cluster, namespace):
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", grace=lasting(1.0))
@@ -320,7 +331,7 @@ def test_end_of_a_lease_closes_no_connection_of_its_client(client):
     assert [one.is_open for one in connections] == [True] * len(connections) != []
 
 
-# C6
+# guarantee: fair-claim-queue
 def test_line_is_served_in_order_and_left_when_cancelled(client, source):
     owner, first, second, third = (_hold(client, name) for name in ("o", "1", "2", "3"))
     fence = owner.claim(source)
@@ -351,7 +362,7 @@ def test_owning_gives_back_in_the_end(client, source):
         assert client.changesources.get(source).claimant is None
 
 
-# G4, M5
+# guarantee: exactly-once, holder-knows-first
 def test_lease_does_not_cross_a_fork(client):
     with _hold(client, "one") as lease:
 

@@ -1,4 +1,6 @@
-"""No block runs under a lock or lease that it has lost (L6), and no lock or lease leaks."""
+"""No block runs under a lock or lease that it has lost, and no lock or lease leaks."""
+
+# guarantee: lost-locks-are-reported
 
 from __future__ import annotations
 
@@ -229,7 +231,7 @@ def test_exit_frees_in_silence_after_the_last_thread(cluster, client, namespace)
     assert [lock.name for lock in client.locks.list_locks()] == ["acquired", "entered", "held"]
 
 
-# L3
+# guarantee: lost-locks-are-reported
 @pytest.mark.parametrize("is_renewed", [False, True])
 def test_holder_learns_of_a_release_by_its_fence(cluster, namespace, client, is_renewed):
     lock, neighbour = (client.locks.hold("job", slots=2, ttl=NEVER) for _ in range(2))

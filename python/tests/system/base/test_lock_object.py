@@ -1,4 +1,6 @@
-"""A lock object is used like ``threading.Lock``, and each turn holds the cluster's lock (L6)."""
+"""A lock object is used like ``threading.Lock``, and each turn holds the cluster's lock."""
+
+# guarantee: lost-locks-are-reported
 
 from __future__ import annotations
 

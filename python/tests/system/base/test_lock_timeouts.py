@@ -1,4 +1,6 @@
-"""L1: a positive time-out also bounds reaching the cluster, and an outage never reads as busy."""
+"""A positive time-out also bounds reaching the cluster, and an outage never reads as busy."""
+
+# guarantee: lock-slots
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""S10, N6: an operator sees what each namespace stores and withholds."""
+"""An operator sees what each namespace stores and withholds."""
+
+# guarantee: inspectable-state, safe-restore
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A client uses one cluster at a time, and never carries state into another (G4, G5)."""
+"""A client uses one cluster at a time, and never carries state into another."""
+
+# guarantee: exactly-once, three-outcomes
 
 from __future__ import annotations
 
@@ -60,7 +62,7 @@ def test_client_changes_over_when_the_old_cluster_is_nowhere(pool):
     assert pool.in_order()[0].address == ADDRESSES[1]
 
 
-# N6
+# guarantee: safe-restore
 def test_client_takes_a_recovered_cluster_at_once_and_never_an_older_one():
     oldest, old, new = (f"0192f0c{nth}-2c5e-7000-8000-000000000001" for nth in range(3))
     pool = Pool(loop.here(), ADDRESSES)
@@ -101,7 +103,8 @@ def test_client_never_goes_back(pool):
     assert hear(pool, 0, "b")
 
 
-# G4: the client continues, and none of its state from the old cluster reaches the new one.
+# The client continues, and none of its state from the old cluster reaches the new one.
+# guarantee: exactly-once
 def test_client_goes_on_where_its_cluster_was_replaced(place):
     with place.client() as client:
         old_id = client.state.get_object_id("a", "A")
@@ -121,7 +124,7 @@ def test_client_goes_on_where_its_cluster_was_replaced(place):
     assert place.old.state.get(old_id, "key").value == b"old"
 
 
-# G5
+# guarantee: three-outcomes
 def test_write_that_was_on_its_way_is_unknown(place):
     with place.client(deadline=NEVER) as client:
         object_id = client.state.get_object_id("a", "A")
@@ -140,7 +143,8 @@ def test_write_that_was_on_its_way_is_unknown(place):
         assert time.monotonic() - began < bound(5.0)
 
 
-# G4: a write that was definitely not applied is sent to the new cluster, in a new session.
+# A write that was definitely not applied is sent to the new cluster, in a new session.
+# guarantee: exactly-once
 def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
     with place.client(deadline=HANG) as client:
         client.state.get_object_id("a", "A")
@@ -159,7 +163,8 @@ def test_write_that_never_was_sent_is_carried_out_in_the_new_cluster(place):
         assert session.cluster != made.header.cluster_id
 
 
-# M5: work that depends on the lease stops, and the master can start over.
+# Work that depends on the lease stops, and the master can start over.
+# guarantee: holder-knows-first
 def test_lease_goes_with_its_cluster(place):
     instance = Instance.random()
     with place.client() as client:
@@ -179,7 +184,8 @@ def test_lease_goes_with_its_cluster(place):
             assert anew.claim(source).changesource_id == source
 
 
-# W2: the cursor means nothing in the new cluster; the watcher reads the state again.
+# The cursor means nothing in the new cluster; the watcher reads the state again.
+# guarantee: bounded-watch-history
 def test_watch_ends_with_its_cluster(place):
     with place.client() as client:
         watch = client.watch()

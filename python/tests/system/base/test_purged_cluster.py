@@ -1,4 +1,6 @@
-"""A program that outlives its cluster does not harm a new cluster on the same ports (G4)."""
+"""A program that outlives its cluster does not harm a new cluster on the same ports."""
+
+# guarantee: exactly-once
 
 from __future__ import annotations
 

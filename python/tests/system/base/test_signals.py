@@ -1,4 +1,6 @@
-"""B2: real signals at random moments of a calling program. Each takes effect, and none hangs."""
+"""Real signals at random moments of a calling program. Each takes effect, and none hangs."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 

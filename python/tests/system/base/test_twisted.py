@@ -1,4 +1,6 @@
-"""The Twisted flavour: Deferreds that fire on the reactor's thread (B2)."""
+"""The Twisted flavour: Deferreds that fire on the reactor's thread."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 
@@ -57,7 +59,8 @@ def with_client(function):
     return test
 
 
-# B2: a master that only checks its configuration must not choose a reactor, nor start a thread.
+# A master that only checks its configuration must not choose a reactor, nor start a thread.
+# guarantee: fork-and-signal-safety
 def test_import_and_constructor_do_nothing():
     program = (
         "import sys, threading; from holdfast.twisted import Client; Client('h:1').state; "
@@ -116,7 +119,8 @@ async def test_cancelled_deferred_gives_its_call_up(client):
         await waiting
 
 
-# M5: renewals do not wait for the reactor.
+# Renewals do not wait for the reactor.
+# guarantee: holder-knows-first
 @with_client
 async def test_lease_outlives_a_reactor_that_is_held_up(client):
     lease = await client.hold_lease("one", Instance.random(), lasting(1.0))
@@ -136,7 +140,7 @@ async def test_users_get_plain_ints(client):
     check_plain(await client.changesources.find_id("source"), await client.masters.find_id("m"))
 
 
-# L1
+# guarantee: lock-slots
 @with_client
 async def test_lock_passes_to_the_next_holder_after_the_block(client):
     async with await client.locks.hold("job") as first:
@@ -148,7 +152,7 @@ async def test_lock_passes_to_the_next_holder_after_the_block(client):
     assert await client.locks.get("job") is None
 
 
-# L6
+# guarantee: lost-locks-are-reported
 @with_client
 async def test_lock_object_is_used_like_a_deferred_lock(client):
     lock = client.locks.lock("job", ttl=NEVER)
@@ -173,7 +177,7 @@ async def test_lock_object_is_used_like_a_deferred_lock(client):
         await lock.run(client.close)
 
 
-# L6
+# guarantee: lost-locks-are-reported
 @with_client
 async def test_block_is_entered_once_and_reports_a_loss(client):
     lock = await client.locks.hold("job")
@@ -207,7 +211,8 @@ async def test_block_needs_no_await(client):
     assert await client.locks.get("job") is None
 
 
-# C8: the grant of a cancelled call waits for the reactor, while the next call gets the same one.
+# The grant of a cancelled call waits for the reactor, while the next call gets the same one.
+# guarantee: clean-cancellation
 @with_client
 async def test_grant_that_waits_for_the_reactor_is_undone_alone(client):
     lease = await client.hold_lease("m", Instance.random(), NEVER)
@@ -225,7 +230,7 @@ async def test_grant_that_waits_for_the_reactor_is_undone_alone(client):
             assert (owner and owner.token) == token
 
 
-# C9
+# guarantee: lost-claims-are-reported
 @with_client
 async def test_held_claim(client):
     source = await client.changesources.find_id("repo")

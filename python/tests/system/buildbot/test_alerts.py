@@ -1,4 +1,6 @@
-"""The shipped alerts fire and end in a real Prometheus, on real masters of both layouts (D14)."""
+"""The shipped alerts fire and end in a real Prometheus, on real masters of both layouts."""
+
+# guarantee: consistent-site-status
 
 from __future__ import annotations
 

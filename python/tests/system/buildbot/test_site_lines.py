@@ -1,4 +1,6 @@
-"""D15: the lines that a site appends to its ``master.cfg`` open no port that was private."""
+"""The lines that a site appends to its ``master.cfg`` open no port that was private."""
+
+# guarantee: site-policy-is-kept
 
 from __future__ import annotations
 
@@ -97,7 +99,8 @@ def test_lines_of_holdfast_site_follow_its_settings():
 
 
 def test_settings_of_one_machine_count_except_those_of_its_cluster(tmp_path, monkeypatch, capsys):
-    """D18, from the lines to the warnings of ``up`` and the proxy's limit."""
+    """The lines reach the warnings of ``up`` and the proxy's limit."""
+    # guarantee: deploys-report-their-outcome
     machine, plugins = Machine(tmp_path, monkeypatch), []
 
     def checkconfig():

@@ -25,7 +25,7 @@ def open_store(kind, request, tmp_path):
     return lambda: make_store(url)
 
 
-# P2 P5
+# guarantee: store-operations, stores-from-uris
 def test_store_is_made_by_its_url(open_store):
     store = open_store()
     assert isinstance(store, Store)
@@ -34,7 +34,7 @@ def test_store_is_made_by_its_url(open_store):
     assert again.load(id_).command == "x"
 
 
-# P1 P2
+# guarantee: unique-object-ids, store-operations
 def test_objects_come_back_under_their_ids(open_store):
     store = open_store()
     job = Job("one")
@@ -49,14 +49,14 @@ def test_objects_come_back_under_their_ids(open_store):
     assert open_store().load(id_).command == "two"
 
 
-# P2
+# guarantee: store-operations
 def test_unknown_id_is_a_load_error(open_store, kind):
     store = open_store()
     with pytest.raises(gc3libs.exceptions.LoadError):
         store.load(UNKNOWN[kind])
 
 
-# P2
+# guarantee: store-operations
 def test_replace_keeps_the_id(open_store):
     store = open_store()
     job = Job("one")
@@ -67,7 +67,7 @@ def test_replace_keeps_the_id(open_store):
     assert (found.command, found.persistent_id) == ("two", id_)
 
 
-# P2
+# guarantee: store-operations
 def test_removed_is_gone(open_store):
     store = open_store()
     ids = [store.save(Job(str(nth))) for nth in range(3)]
@@ -77,7 +77,7 @@ def test_removed_is_gone(open_store):
     assert sorted(store.list()) == [ids[0], ids[2]]
 
 
-# P3
+# guarantee: atomic-saves
 def test_children_are_stored_on_their_own(open_store):
     store = open_store()
     shared = Job("shared")
@@ -91,7 +91,8 @@ def test_children_are_stored_on_their_own(open_store):
     assert open_store().load(shared.persistent_id).command == "shared"
 
 
-# P3: GC3Pie's own stores skip objects that are not flagged as changed.
+# GC3Pie's own stores skip objects that are not flagged as changed.
+# guarantee: atomic-saves
 def test_changes_of_children_are_saved_with_their_parent(open_store, kind):
     store = open_store()
     child = Job("one")
@@ -131,7 +132,7 @@ def test_change_of_a_part_is_saved_by_the_session(kind, request, tmp_path):
     assert (str(task.persistent_id), task.parameters.command) == (str(id_), "seed 7")
 
 
-# P4
+# guarantee: fork-safe-ids
 def test_cache_gives_the_same_object_until_it_is_invalidated(open_store):
     store = open_store()
     id_ = store.save(Job("one"))

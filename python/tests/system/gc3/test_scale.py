@@ -56,7 +56,8 @@ def write(url, count, results):
         results.put(error)
 
 
-# P1: many processes save at once, and none fails.
+# Many processes save at once, and none fails.
+# guarantee: unique-object-ids
 def test_many_writers(store, url):
     store.save(Job("the writers inherit an open store"))
     count = scale(50, 10)
@@ -80,7 +81,8 @@ def test_many_writers(store, url):
     report(f"{WRITERS} processes save {2 * WRITERS * count} times", f"{took:.1f} s, 0 failures")
 
 
-# P6: GC3Pie's session swallows load errors, and would forget the tasks that it could not load.
+# GC3Pie's session swallows load errors, and would forget the tasks that it could not load.
+# guarantee: unavailable-is-not-missing
 def test_session_loads_all_of_it_although_the_cluster_was_away(faulty_cluster, namespace, tmp_path):
     session = Session(str(tmp_path / "s"), store_or_url=url_of(faulty_cluster, namespace))
     for nth in range(scale(100, 20)):

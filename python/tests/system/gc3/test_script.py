@@ -128,7 +128,8 @@ def test_script_runs_to_its_end_and_tools_see_it(home, url):
     assert make_store(url).list() == []
 
 
-# P6: jobs submitted before a crash are still known after it.
+# Jobs submitted before a crash are still known after it.
+# guarantee: unavailable-is-not-missing
 @pytest.mark.usefixtures("local_backend")
 def test_script_that_was_killed_goes_on(tmp_path, url):
     home = Home(tmp_path, cores=1)
@@ -188,7 +189,7 @@ def test_launcher_says_how_it_is_used(home):
         assert process.returncode in (1, 2)
 
 
-# B1
+# guarantee: one-package
 def test_launcher_without_gc3pie_says_so(tmp_path):
     hidden = tmp_path / "sitecustomize.py"
     hidden.write_text("import sys\nsys.modules['gc3libs'] = None\n")

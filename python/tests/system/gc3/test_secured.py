@@ -1,4 +1,6 @@
-"""Sessions on a secured cluster contain no token, and lose no task when access is denied (A4)."""
+"""Sessions on a secured cluster contain no token, and lose no task when access is denied."""
+
+# guarantee: no-leaked-secrets
 
 from __future__ import annotations
 

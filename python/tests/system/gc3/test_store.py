@@ -23,7 +23,7 @@ from tests.support.scale import scale
 from tests.system.gc3.tasks import Echo, Job, collection, nested
 
 
-# P1
+# guarantee: unique-object-ids
 def test_ids_are_texts_of_constant_width(store):
     ids = [store.save(Job(str(nth))) for nth in range(3)]
     assert ids == sorted(ids)
@@ -36,7 +36,7 @@ def test_ids_are_texts_of_constant_width(store):
     assert store.list(class_name="Job") == ids
 
 
-# P2
+# guarantee: store-operations
 def test_unknown_ids_are_load_errors_of_both(store):
     id_ = store.save(Job("x"))
     number = id_.rpartition(".")[2]
@@ -51,7 +51,8 @@ def test_unknown_ids_are_load_errors_of_both(store):
     store.remove(id_)
 
 
-# P2: the copy carries the id that it was stored under.
+# The copy carries the id that it was stored under.
+# guarantee: store-operations
 def test_replace_by_an_object_of_another_class(store, url):
     id_ = store.save(Job("x"))
     echo = Echo("instead")
@@ -63,7 +64,8 @@ def test_replace_by_an_object_of_another_class(store, url):
     assert store.list(class_name="Job") == [id_]
 
 
-# P2: filtered on the cluster.
+# Filtered on the cluster.
+# guarantee: store-operations
 def test_tasks_are_found_by_their_state_and_by_extra_fields(url):
     # SQLAlchemy columns, as SqlStore accepts them.
     column = sqlalchemy.Column("name", sqlalchemy.String(64))
@@ -79,7 +81,8 @@ def test_tasks_are_found_by_their_state_and_by_extra_fields(url):
     assert len(store.list()) == 4
 
 
-# P3: GC3Pie's own stores recurse, and fail at one or two hundred levels.
+# GC3Pie's own stores recurse, and fail at one or two hundred levels.
+# guarantee: atomic-saves
 def test_deep_collections(store, url):
     depth = 400
     id_ = store.save(nested(depth))
@@ -89,7 +92,7 @@ def test_deep_collections(store, url):
     assert (task.jobname, steps) == ("echo-innermost", depth)
 
 
-# P3
+# guarantee: atomic-saves
 def test_deep_tree_needs_no_deep_stack(store, url):
     depth = scale(5_000, 1_200)
     job = Job("0")
@@ -101,7 +104,7 @@ def test_deep_tree_needs_no_deep_stack(store, url):
     assert (job.command, steps) == ("0", depth)
 
 
-# P5
+# guarantee: stores-from-uris
 @pytest.mark.parametrize(
     ("url", "said"),
     [
@@ -122,7 +125,7 @@ def test_constructor_does_not_raise(url, said):
             act()
 
 
-# P5 P6
+# guarantee: stores-from-uris, unavailable-is-not-missing
 def test_cluster_that_is_not_there_is_never_a_load_error():
     store = make_store("holdfast://127.0.0.1:1/jobs?timeout_s=0.3")
     with pytest.raises(StoreUnavailable, match=r"127\.0\.0\.1:1") as error:
@@ -132,7 +135,8 @@ def test_cluster_that_is_not_there_is_never_a_load_error():
         store.idfactory.reserve(3)
 
 
-# P6: a session that cannot load a task does not forget it.
+# A session that cannot load a task does not forget it.
+# guarantee: unavailable-is-not-missing
 def test_session_of_an_unreachable_cluster_keeps_its_index(tmp_path, url):
     session = Session(str(tmp_path / "s"), store_or_url=url)
     for nth in range(3):
@@ -147,7 +151,8 @@ def test_session_of_an_unreachable_cluster_keeps_its_index(tmp_path, url):
     assert len(Session(str(tmp_path / "s"))) == 3
 
 
-# P6: nor does one that does not find the class of a task.
+# Nor does one that does not find the class of a task.
+# guarantee: unavailable-is-not-missing
 def test_session_that_cannot_make_a_task_keeps_its_index(tmp_path, url, monkeypatch):
     session = Session(str(tmp_path / "s"), store_or_url=url)
     kept, lost = session.add(Echo("x")), session.add(Job("y"))
@@ -231,7 +236,7 @@ def test_used_store_can_be_pickled(store):
     assert pickle.loads(pickle.dumps(store)).load(id_).command == "x"
 
 
-# P1 P4
+# guarantee: unique-object-ids, fork-safe-ids
 def test_ids_over_a_fork(store):
     mine = [store.save(Job("before"))]
 
@@ -246,7 +251,8 @@ def test_ids_over_a_fork(store):
     assert len(store.list()) == 201
 
 
-# P4: daemonize as GC3Pie does, with two forks and all files closed.
+# Daemonize as GC3Pie does, with two forks and all files closed.
+# guarantee: fork-safe-ids
 def test_daemon_goes_on_with_the_store_of_its_parent(store, tmp_path):
     mine = store.save(Job("parent"))
     store.pre_fork()

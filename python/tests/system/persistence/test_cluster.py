@@ -72,7 +72,7 @@ def only_these(store):
     link_of(store).engine.runtime.pool._add = lambda *_, **__: None
 
 
-# P3
+# guarantee: atomic-saves
 def test_small_save_is_one_request_and_a_load_one_a_level(open_cluster, sent):
     store = open_cluster()
     store.save(Job("takes the first ids"))
@@ -89,7 +89,7 @@ def test_small_save_is_one_request_and_a_load_one_a_level(open_cluster, sent):
     assert sent == []
 
 
-# P3 G9
+# guarantee: atomic-saves, bounded-resources
 def test_level_of_more_than_a_request_may_ask_for(open_cluster, sent, monkeypatch):
     id_ = open_cluster().save(Job("root", *[Job(str(nth)) for nth in range(25)]))
     monkeypatch.setattr(loading, "_IDS_MAX", 10)
@@ -98,7 +98,7 @@ def test_level_of_more_than_a_request_may_ask_for(open_cluster, sent, monkeypatc
     assert sent == ["LoadObjects"] * 4
 
 
-# P1
+# guarantee: unique-object-ids
 def test_reserved_ids_need_no_request(open_cluster, sent):
     store = open_cluster()
     store.reserve(1000)
@@ -107,7 +107,8 @@ def test_reserved_ids_need_no_request(open_cluster, sent):
     assert sent == ["LeaseIds"] + ["SaveObjects"] * 3
 
 
-# P3 G9: at and beyond the limits of one request.
+# At and beyond the limits of one request.
+# guarantee: atomic-saves, bounded-resources
 @pytest.mark.parametrize(
     ("children", "body", "is_small"),
     [(1023, 0, True), (1024, 0, False), (1, (1 << 20) - 1000, True), (1, 1 << 20, False)],
@@ -120,7 +121,7 @@ def test_limits_of_one_request(open_cluster, sent, children, body, is_small):
     assert (len(found.children), len(found.body)) == (children, body)
 
 
-# P3 G9
+# guarantee: atomic-saves, bounded-resources
 def test_large_object(open_cluster):
     body = os.urandom(scale(BODY_BYTES_MAX, BODY_BYTES_MAX // 8))
     began = time.monotonic()
@@ -133,7 +134,8 @@ def test_large_object(open_cluster):
     report(f"load of {size} into Python", f"{loaded - saved:.1f} s")
 
 
-# P3: staged pieces survive their streams.
+# Staged pieces survive their streams.
+# guarantee: atomic-saves
 def test_upload_goes_on_after_its_stream_broke(cluster, namespace, sent):
     body = os.urandom(scale(32, 5) << 20)
     cuts = 0
@@ -158,7 +160,8 @@ def test_upload_goes_on_after_its_stream_broke(cluster, namespace, sent):
     assert direct.load(id_).body == body
 
 
-# P3 P6: a silent node does not stall an upload.
+# A silent node does not stall an upload.
+# guarantee: atomic-saves, unavailable-is-not-missing
 def test_upload_goes_on_at_another_node(three_nodes, namespace, monkeypatch):
     monkeypatch.setattr(uploading, "_SILENCE_MAX", scale(uploading._SILENCE_MAX, 1.0))
     body = os.urandom(8 << 20)
@@ -196,7 +199,8 @@ def test_upload_that_lapsed_is_begun_anew(open_cluster, namespace, monkeypatch, 
     assert len(open_cluster().load(id_).body) == 2 << 20
 
 
-# G9: an upload that is refused at the end leaves nothing in the cluster.
+# An upload that is refused at the end leaves nothing in the cluster.
+# guarantee: bounded-resources
 def test_upload_that_is_refused_is_abandoned(open_cluster, sent):
     foreign = Object("Big", bytes(2 << 20))
     foreign.persistent_id = "9999999999999999"
@@ -205,7 +209,8 @@ def test_upload_that_is_refused_is_abandoned(open_cluster, sent):
     assert sent[-1] == "AbandonUpload"
 
 
-# P6: only the time without progress counts.
+# Only the time without progress counts.
+# guarantee: unavailable-is-not-missing
 def test_slow_upload_is_not_given_up(open_cluster, monkeypatch):
     class Clock:
         """Advances by half of the wait each time it is read."""
@@ -243,7 +248,7 @@ def test_slow_upload_is_not_given_up(open_cluster, monkeypatch):
     assert open_cluster().load(id_).body == body
 
 
-# G4
+# guarantee: exactly-once
 def test_expired_session_does_not_fail_a_save(open_cluster):
     store = open_cluster()
     store.save(Job("opens the session"))
@@ -266,7 +271,8 @@ def between_levels(monkeypatch, act):
     monkeypatch.setattr(loading, "_fetch", disturbed)
 
 
-# P3: a load is consistent as of one revision.
+# A load is consistent as of one revision.
+# guarantee: atomic-saves
 def test_tree_that_changes_while_it_is_loaded(open_cluster, monkeypatch):
     writer = open_cluster()
     child = Job("0")
@@ -295,7 +301,8 @@ def test_tree_that_changes_while_it_is_loaded(open_cluster, monkeypatch):
         open_cluster().load(id_)
 
 
-# P3: a child that is removed together with the reference to it is not reported as missing.
+# A child that is removed together with the reference to it is not reported as missing.
+# guarantee: atomic-saves
 def test_child_that_goes_while_it_is_loaded(open_cluster, monkeypatch):
     writer = open_cluster()
     root = Job("root", Job("child"))
@@ -312,7 +319,7 @@ def test_child_that_goes_while_it_is_loaded(open_cluster, monkeypatch):
     assert open_cluster().load(id_).children == []
 
 
-# P5
+# guarantee: stores-from-uris
 def test_nothing_is_sent_before_the_first_call():
     with Proxy("127.0.0.1:1") as proxy:
         store = make_store(f"holdfast://{proxy.address}/n?timeout_s=0.3")
@@ -323,7 +330,7 @@ def test_nothing_is_sent_before_the_first_call():
         wait_until(lambda: proxy.connections > 0, "it has connected")
 
 
-# P5 P6
+# guarantee: stores-from-uris, unavailable-is-not-missing
 def test_cluster_that_is_not_there_is_named_and_never_a_load_error():
     timeout = expiring(0.3)
     acts = (
@@ -347,7 +354,8 @@ def test_cluster_that_is_not_there_is_named_and_never_a_load_error():
         list(threads.map(check, acts))
 
 
-# G5: a save whose response is lost may have been applied, and the error says so.
+# A save whose response is lost may have been applied, and the error says so.
+# guarantee: three-outcomes
 def test_save_without_an_answer_is_unknown(cluster, namespace):
     with Proxy(cluster.endpoints[0]) as proxy:
         store = ClusterStore(f"holdfast://{proxy.address}/{namespace}")
@@ -365,14 +373,14 @@ def test_save_without_an_answer_is_unknown(cluster, namespace):
         assert error.value.applied is Applied.NO
 
 
-# G11
+# guarantee: checked-input
 def test_refusal_names_what_is_wrong(cluster):
     store = ClusterStore(f"holdfast://{cluster.text}/{'n' * 1025}")
     with pytest.raises(StoreRefused, match="1,025"):
         store.save(Job("x"))
 
 
-# P6
+# guarantee: unavailable-is-not-missing
 def test_outage_is_waited_for(faulty_cluster, namespace):
     store = ClusterStore(f"holdfast://{faulty_cluster.text}/{namespace}")
     id_ = store.save(Job("root", *[Job(str(nth)) for nth in range(100)]))
@@ -385,7 +393,8 @@ def test_outage_is_waited_for(faulty_cluster, namespace):
     store.save(found)
 
 
-# P3 N5: nothing is lost or torn when leaders die under large saves.
+# Nothing is lost or torn when leaders die under large saves.
+# guarantee: atomic-saves, leader-failover
 def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
     uri = f"holdfast://{faulty_cluster.text}/{namespace}"
     bodies = {}
@@ -411,7 +420,8 @@ def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
         assert (found.body == body, len(found.children)) == (True, 9)
 
 
-# P1 P2: the command line reads and writes the same objects.
+# The command line reads and writes the same objects.
+# guarantee: unique-object-ids, store-operations
 def test_command_line_reads_and_writes_the_same(cluster, namespace, open_cluster, tmp_path):
     store = open_cluster()
     id_ = store.save(Object("Report", b"from Python", metadata={"state": "NEW"}))
@@ -426,7 +436,7 @@ def test_command_line_reads_and_writes_the_same(cluster, namespace, open_cluster
     assert (found.body, found.metadata) == (b"from a shell", {"state": "DONE"})
 
 
-# P2
+# guarantee: store-operations
 def test_long_lists_come_in_order(open_cluster):
     store = open_cluster()
     count = scale(20_000, 3_000)

@@ -57,7 +57,7 @@ def fill(cluster, namespace):
     return store, ids
 
 
-# P6
+# guarantee: unavailable-is-not-missing
 def test_listing_outlives_its_node_before_the_first_record(faulty_cluster, namespace):
     store, ids = fill(faulty_cluster, namespace)
     for act in (lambda: list(store.ids()), store.list):
@@ -73,7 +73,8 @@ def test_listing_outlives_its_node_before_the_first_record(faulty_cluster, names
         faulty_cluster.up()
 
 
-# P2 P6: a revision has the same objects on every node.
+# A revision has the same objects on every node.
+# guarantee: store-operations, unavailable-is-not-missing
 def test_listing_goes_on_while_nothing_is_written(faulty_cluster, namespace, listed_after):
     store, ids = fill(faulty_cluster, namespace)
     listed_after.clear()
@@ -88,7 +89,8 @@ def test_listing_goes_on_while_nothing_is_written(faulty_cluster, namespace, lis
     assert all(str(after) in ids for after in others)
 
 
-# P2 P6: results already returned cannot be taken back, and the rest has changed since.
+# Results already returned cannot be taken back, and the rest has changed since.
+# guarantee: store-operations, unavailable-is-not-missing
 def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, namespace):
     store, ids = fill(faulty_cluster, namespace)
     listing = store.ids()
@@ -105,7 +107,8 @@ def test_listing_says_how_far_it_came_if_the_store_has_changed(faulty_cluster, n
     assert len(list(store.ids())) == COUNT + 1
 
 
-# P6: the reported time is the time actually waited.
+# The reported time is the time actually waited.
+# guarantee: unavailable-is-not-missing
 def test_listing_that_goes_on_nowhere_was_waited_for(cluster, namespace):
     fill(cluster, namespace)
     with Proxy(cluster.endpoints[0]) as proxy:

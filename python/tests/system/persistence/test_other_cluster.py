@@ -1,4 +1,6 @@
-"""A store stays with the cluster that assigned its ids (P1)."""
+"""A store stays with the cluster that assigned its ids."""
+
+# guarantee: unique-object-ids
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Stores in other processes and in signal handlers (B2), and arguments of wrong types."""
+"""Stores in other processes and in signal handlers, and arguments of wrong types."""
+
+# guarantee: fork-and-signal-safety
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ def test_module_has_the_names_that_gc3pie_documents():
         assert getattr(documented, name) is getattr(persistence, name)
 
 
-# P1
+# guarantee: unique-object-ids
 def test_pickled_store_has_the_objects_but_other_ids(open_store):
     store = open_store()
     first = store.save(Job("first"))

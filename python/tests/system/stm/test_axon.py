@@ -1,4 +1,4 @@
-"""Axon.STM as an oracle: any sequence of calls has the same effect on both stores (T1, T2).
+"""Axon.STM as an oracle: any sequence of calls has the same effect on both stores.
 
 Our store deliberately differs in these ways:
 
@@ -10,6 +10,8 @@ Our store deliberately differs in these ways:
 - Keys are listed in their simplest form and in key order: 1.0 as 1, and None before numbers. A copy
   has the key that it was requested with; in Axon's store, it has the key that was used first.
 """
+
+# guarantee: versioned-variables, atomic-commits
 
 from __future__ import annotations
 

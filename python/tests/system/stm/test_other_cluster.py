@@ -1,4 +1,6 @@
-"""Versions from one cluster are never compared in another (T2, T3)."""
+"""Versions from one cluster are never compared in another."""
+
+# guarantee: atomic-commits, commit-outcomes
 
 from __future__ import annotations
 

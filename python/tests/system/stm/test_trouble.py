@@ -1,4 +1,6 @@
-"""Transactions under faults: nothing is lost, and nothing is applied twice (T2, T3, T4)."""
+"""Transactions under faults: nothing is lost, and nothing is applied twice."""
+
+# guarantee: atomic-commits, isolated-transactions
 
 from __future__ import annotations
 
@@ -70,7 +72,7 @@ def faulty_stores(faulty_cluster: Cluster, namespace: str) -> Iterator[Stores]:
             store.client.close()
 
 
-# T2 T3 T4
+# guarantee: atomic-commits, isolated-transactions
 def test_no_update_of_eight_processes_is_lost(
     faulty_cluster: Cluster, faulty_stores: Stores, namespace: str
 ) -> None:
@@ -106,7 +108,8 @@ def test_no_update_of_eight_processes_is_lost(
     )
 
 
-# T4: no philosopher starves or waits forever, and no fork has two holders.
+# No philosopher starves or waits forever, and no fork has two holders.
+# guarantee: isolated-transactions
 def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) -> None:
     over = threading.Event()
     eaten = [0] * PHILOSOPHERS
@@ -152,7 +155,8 @@ def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) ->
     report("stm in Python: philosophers under leader kills", f"meals {eaten}, {KILLS} kills")
 
 
-# B2 G4: the child shares no connections or sessions, and inherits no held locks.
+# The child shares no connections or sessions, and inherits no held locks.
+# guarantee: fork-and-signal-safety, exactly-once
 def test_store_that_is_open_goes_on_after_a_fork(
     cluster: Cluster, store: Store, namespace: str
 ) -> None:
@@ -199,7 +203,7 @@ class Losses:
             self.times += 1
 
 
-# T3 G5
+# guarantee: commit-outcomes, three-outcomes
 def test_commits_through_a_lossy_network_settle_exactly_once(
     hidden_cluster: HiddenCluster, namespace: str
 ) -> None:
@@ -233,7 +237,8 @@ def test_commits_through_a_lossy_network_settle_exactly_once(
     )
 
 
-# T3: a value that was set on the copy meanwhile is committed on top.
+# A value that was set on the copy meanwhile is committed on top.
+# guarantee: commit-outcomes
 def test_uncertain_commit_is_settled_by_committing_again(
     pausable_cluster: Cluster, namespace: str
 ) -> None:
@@ -266,7 +271,8 @@ def test_uncertain_commit_is_settled_by_committing_again(
     assert store.usevar("z").version == 2
 
 
-# T3 G4: only the client that sent a commit can settle it. Another client reports that it cannot.
+# Only the client that sent a commit can settle it. Another client reports that it cannot.
+# guarantee: commit-outcomes, exactly-once
 def test_uncertain_commit_is_not_settled_by_a_forks_child(
     pausable_cluster: Cluster, namespace: str
 ) -> None:
@@ -300,8 +306,9 @@ def settle_in_child(endpoints: list[str], namespace: str, followers: list[int]) 
     assert copy.version == 2
 
 
-# T3: the commit is reported as definitely not applied within the budget, even if the response is in
+# The commit is reported as definitely not applied within the budget, even if the response is in
 # flight for longer than the margin by which a node answers early.
+# guarantee: commit-outcomes
 def test_commit_without_a_leader_is_busy_within_its_budget(namespace: str) -> None:
     budget = 0.25
     with (

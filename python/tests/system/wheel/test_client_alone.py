@@ -1,4 +1,6 @@
-"""B1: the client alone installs without Rust, and needs nothing that only Linux has."""
+"""The client alone installs without Rust, and needs nothing that only Linux has."""
+
+# guarantee: one-package
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Upgrades from ea948bb, whose distribution was called ``holdfast``, with the same files."""
+"""Upgrades from 0.1.0, whose distribution was called ``holdfast``, with the same files."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class Installed(Environment):
 
 
 def test_one_wheel_has_the_server_the_package_and_both_licences(wheels: pathlib.Path) -> None:
-    """B1."""
+    # guarantee: one-package
     (wheel,) = wheels.glob(LINUX)
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
@@ -63,7 +63,8 @@ def test_package_wheel_and_workspace_have_one_version(wheels: pathlib.Path) -> N
 
 
 def test_a_cluster_runs_from_the_wheel(installed: Installed, tmp_path: pathlib.Path) -> None:
-    """B1: the installed command is all that a cluster needs."""
+    """The installed command is all that a cluster needs."""
+    # guarantee: one-package
     began = time.monotonic()
     variables = {"XDG_STATE_HOME": str(tmp_path / "state"), "HOLDFAST_NAME": "wheel"}
     variables.update(NO_ELECTIONS, HOLDFAST_TIMEOUT=f"{HANG:.0f}s")
@@ -87,7 +88,8 @@ def test_a_cluster_runs_from_the_wheel(installed: Installed, tmp_path: pathlib.P
 
 
 def test_python_finds_the_package_and_its_requirements(installed: Installed) -> None:
-    """B1, B2: the wheel's requirements suffice to import it, and no upstream is imported."""
+    """The wheel's requirements suffice to import it, and no upstream is imported."""
+    # guarantee: one-package, fork-and-signal-safety
     found = installed.python(
         "import sys, holdfast, holdfast.stm, holdfast.persistence\n"
         f"print(holdfast.__file__, [name for name in {UPSTREAM} if name in sys.modules])",
@@ -99,7 +101,7 @@ def test_python_finds_the_package_and_its_requirements(installed: Installed) -> 
 
 
 def test_buildbot_finds_the_plugin_and_shells_the_launcher(installed: Installed) -> None:
-    """B4."""
+    # guarantee: one-poller-per-source
     found = installed.python(
         "from importlib.metadata import distribution\n"
         "for point in distribution('holdfast-cluster').entry_points:\n"

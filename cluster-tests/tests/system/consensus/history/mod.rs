@@ -74,7 +74,7 @@ struct Run {
     over: watch::Receiver<bool>,
 }
 
-// G1 G2 G4 G5 G6 S3 S4 C4 C5 C6 M5 C7 S8 S9 W1
+// guarantee: linearizable-reads, one-owner
 #[tokio::test(flavor = "multi_thread")]
 async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     // Faults are injected for a round, then the cluster gets a moment to recover.

@@ -1,4 +1,5 @@
-//! No node dies of the cluster's own writes, and whatever waits for disk space says how much it needs. // G9 N14
+//! No node dies of the cluster's own writes, and whatever waits for disk space says how much it needs.
+// guarantee: bounded-resources, reserved-disk-space
 
 mod rewrites;
 mod site;
@@ -45,7 +46,7 @@ async fn on_full_disks(plan: Plan) -> anyhow::Result<Option<Site>> {
     Ok(Some(site))
 }
 
-/// Regression: one transaction of deletes stopped all nodes with ENOSPC, and again at each start.
+/// One large transaction of deletes must not stop a node with ENOSPC.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mass_delete_of_rows_needs_no_space() -> anyhow::Result<()> {
     let nodes = scale(3, 1);
@@ -92,7 +93,7 @@ async fn a_mass_delete_of_bodies_waits_for_space_and_a_further_one_ends_the_wait
     site.finish().await
 }
 
-/// Regression: the follower stopped with ENOSPC. Later it refused each snapshot, and nothing said why.
+/// The follower must neither stop with ENOSPC nor refuse snapshots without saying why.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_space_falls_behind_and_says_what_it_needs() -> anyhow::Result<()> {
     let plan =

@@ -1,4 +1,5 @@
-//! A node rewrites its state when that frees space, and only then. // N16
+//! A node rewrites its state when that frees space, and only then.
+// guarantee: idle-nodes-rest
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const EXT4_OWN_BYTES: u64 = 48 * MIB;
 /// Longer than the wait for a checkpoint and the next look at the disk.
 const REST: Duration = Duration::from_secs(8);
 
-/// Regression: large objects counted as part of the database, so overwrites could grow it by four times their size.
+/// If large objects counted as part of the database, overwrites could grow it by four times their size.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_objects_do_not_put_off_a_rewrite() -> anyhow::Result<()> {
     let Some(mut site) = filled(FileSystem::Ext4, 2, 12).await? else { return Ok(()) };
@@ -29,7 +30,7 @@ async fn large_objects_do_not_put_off_a_rewrite() -> anyhow::Result<()> {
     site.finish().await
 }
 
-/// Regression: XFS gave each copy of the state twice its size, so an idle node copied its state again and again.
+/// XFS can preallocate as much again as a file holds. That must not make an idle node rewrite its state repeatedly.
 #[tokio::test(flavor = "multi_thread")]
 async fn xfs_allocates_nothing_ahead_of_the_state() -> anyhow::Result<()> {
     let Some(site) = filled(FileSystem::Xfs, 20, 0).await? else { return Ok(()) };

@@ -1,8 +1,9 @@
 //! For every gRPC method, a node quickly refuses a malformed request of the maximum size. While doing so, the node uses
-//! only a few times the request's size in memory. // G9
+//! only a few times the request's size in memory.
 //!
-//! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and made the leader lose its leadership. Refusals
-//! also quoted megabytes of the request.
+//! Decoded, a `Commit` with 16 MiB of empty items would take over 600 MiB and cost the leader its leadership. A refusal
+//! must not quote megabytes of the request.
+// guarantee: bounded-resources
 
 pub(crate) mod memory;
 mod requests;

@@ -1,6 +1,6 @@
 //! Tests random sequences of operator actions (*acts*) on real nodes. Acts stop, copy and move nodes, fill their disks,
 //! and start old copies or run a copy beside its original. The cluster must either serve or suggest a remedy that
-//! works. No id or fence is issued twice, and orderly acts lose no data. // N1 N6 N12 G9
+//! works. No id or fence is issued twice, and orderly acts lose no data.
 //!
 //! The run for one seed has several rounds. Each round is a few acts (`plan`, `site`), after which the `operator`
 //! follows the program's advice until the cluster is healthy. Throughout, clients request new ids and fences from every
@@ -8,6 +8,7 @@
 //!
 //! `HOLDFAST_SEED=7` runs one seed with all its rounds, and `HOLDFAST_SEED=7..20` several. A seed reproduces its acts,
 //! but not their timing. `HOLDFAST_KEEP=1` keeps the logs of a failed seed.
+// guarantee: cluster-identity, safe-restore
 
 mod ledger;
 mod node;

@@ -12,7 +12,7 @@ use super::files::{compose, kubernetes};
 const ORDERS: [[usize; 3]; 6] = [[2, 0, 1], [0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 1, 0]];
 const INIT: &str = "admin init -o json";
 
-// A6
+// guarantee: one-cluster-per-seed
 #[test]
 fn every_start_order_makes_one_cluster_and_wiped_nodes_wait() -> anyhow::Result<()> {
     machines::test(3, async |site| {
@@ -49,7 +49,7 @@ fn every_start_order_makes_one_cluster_and_wiped_nodes_wait() -> anyhow::Result<
     })
 }
 
-// A6
+// guarantee: one-cluster-per-seed
 #[test]
 fn two_inits_and_an_unreachable_node_never_make_a_second_cluster() -> anyhow::Result<()> {
     machines::test(3, async |site| {

@@ -10,7 +10,7 @@ use super::files::{Container, block, compose, kubernetes};
 /// Shell command that reads a value, using the client credential created by the steps in docs/start/containers.md.
 const GET: &str = "inside holdfast state get demo greeting --credential - <ci.credential";
 
-// A6
+// guarantee: one-cluster-per-seed
 #[test]
 fn the_manual_takes_a_cluster_from_init_to_a_lost_volume() -> anyhow::Result<()> {
     let cases =

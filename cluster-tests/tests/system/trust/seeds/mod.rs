@@ -1,5 +1,6 @@
 //! Nodes that share a seed file (a CA and a secret) form one cluster after a single init. A node may join with the seed
-//! only if the cluster has stored that node's name. // A4 A6
+//! only if the cluster has stored that node's name.
+// guarantee: no-leaked-secrets, one-cluster-per-seed
 
 mod site;
 

@@ -50,7 +50,7 @@ impl Heads {
 mod tests {
     use super::*;
 
-    // H4
+    // guarantee: requests-are-isolated
     #[test]
     fn a_connection_pays_for_its_longest_head_and_for_no_body() -> Result<(), OverBudget> {
         let budget = Budget::new(Some(0));

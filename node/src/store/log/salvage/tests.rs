@@ -70,7 +70,7 @@ impl Written {
     }
 }
 
-// N9
+// guarantee: disk-faults-are-contained
 #[test]
 fn what_is_called_complete_is_complete() {
     let (mut complete, mut repairable, cases) = (0, 0, 600);
@@ -105,7 +105,7 @@ fn what_is_called_complete_is_complete() {
     assert!(are_mixed, "{complete} complete, {repairable} repairable");
 }
 
-/// Regression test: one flipped bit in an old entry kept a single node from starting and from being recovered.
+/// One flipped bit in an old entry must not keep a single node from starting or from being recovered.
 #[test]
 fn one_bit_costs_nothing_in_an_applied_entry_and_the_rest_of_the_log_in_a_later_one() {
     let log = Written::new(&mut StdRng::seed_from_u64(0), 12);

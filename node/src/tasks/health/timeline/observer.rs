@@ -143,7 +143,8 @@ fn answers(sight: &Sight, member: &MemberHealth) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Tests which events n1 records for its observations. // H3
+    //! Tests which events n1 records for its observations.
+    // guarantee: status-without-quorum
     use super::*;
     use MemberState::{NotReady, Silent, Sound};
 

@@ -1,1 +1,3 @@
-"""B10: the parts of a standby that has its own database, in one process."""
+"""The parts of a standby that has its own database, in one process."""
+
+# guarantee: work-survives-its-master

@@ -1,4 +1,6 @@
-"""The change source connector matches Buildbot's own, where that is correct (C, B3, B5)."""
+"""The change source connector matches Buildbot's own, where that is correct."""
+
+# guarantee: compatible-connectors, starts-without-the-cluster
 
 from __future__ import annotations
 
@@ -58,7 +60,7 @@ MASTERS = ["m1", "m2", "host:/srv/\u00fc"]
 UNKNOWN_ID = 4711
 
 
-# B3
+# guarantee: compatible-connectors
 @pytest.mark.parametrize("seed", range(scale(8, 2)))
 def test_random_calls_get_what_buildbots_own_get(
     tmp_path: Path, template: Path, client: Client, seed: int
@@ -115,7 +117,7 @@ def random_call(
     return "getChangeSources", (active, choice.choice([None, *masterids, UNKNOWN_ID]))
 
 
-# B3
+# guarantee: compatible-connectors
 def test_results_are_of_buildbots_own_class(sources: ChangeSourcesConnector) -> None:
     source, masterid = find(sources, "s", "m")
     assert wait(sources.setChangeSourceMaster, source, masterid) is None
@@ -128,7 +130,7 @@ def test_results_are_of_buildbots_own_class(sources: ChangeSourcesConnector) -> 
     assert wait(sources.getChangeSource, 0) is None
 
 
-# B3
+# guarantee: compatible-connectors
 def test_signatures_are_buildbots(sources: ChangeSourcesConnector) -> None:
     for name in (
         "findChangeSourceId",
@@ -140,7 +142,7 @@ def test_signatures_are_buildbots(sources: ChangeSourcesConnector) -> None:
         assert parameters(getattr(sources, name)) == parameters(getattr(sources.stock, name)), name
 
 
-# B3
+# guarantee: compatible-connectors
 def test_callers_may_yield_and_await(sources: ChangeSourcesConnector) -> None:
     source, masterid = find(sources, "s", "m")
 
@@ -163,7 +165,7 @@ def test_callers_may_yield_and_await(sources: ChangeSourcesConnector) -> None:
 # --- Common pitfalls --------------------------------------------------------------------------
 
 
-# C2
+# guarantee: one-owner
 def test_an_unknown_master_on_a_claimed_source_is_told_that_it_is_claimed(
     sources: ChangeSourcesConnector,
 ) -> None:
@@ -178,7 +180,7 @@ def test_an_unknown_master_on_a_claimed_source_is_told_that_it_is_claimed(
     assert owner(sources, source) == masterid
 
 
-# C2
+# guarantee: one-owner
 def test_what_has_no_row_cannot_be_claimed(sources: ChangeSourcesConnector) -> None:
     _, masterid = find(sources, "s", "m")
     with pytest.raises(ChangeSourceAlreadyClaimedError, match="there is no change source 4711"):
@@ -187,7 +189,7 @@ def test_what_has_no_row_cannot_be_claimed(sources: ChangeSourcesConnector) -> N
     assert wait(sources.getChangeSources, True) == []
 
 
-# C6
+# guarantee: fair-claim-queue
 def test_a_release_never_frees_a_successors_claim(
     sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:
@@ -203,7 +205,7 @@ def test_a_release_never_frees_a_successors_claim(
     assert owner(theirs, their_source) is None
 
 
-# C6
+# guarantee: fair-claim-queue
 def test_what_a_living_master_holds_is_not_cleared_up(
     sources: ChangeSourcesConnector, client: Client
 ) -> None:
@@ -214,7 +216,7 @@ def test_what_a_living_master_holds_is_not_cleared_up(
     assert owner(sources, source) == wait(sources.db.masters.findMasterId, "elsewhere")
 
 
-# B5
+# guarantee: starts-without-the-cluster
 def test_whatever_goes_wrong_reads_as_already_claimed(master: Master) -> None:
     client = Client("127.0.0.1:1")
     sources = ChangeSourcesConnector(master.db.changesources, client, deadline=0.3)
@@ -231,7 +233,7 @@ def test_whatever_goes_wrong_reads_as_already_claimed(master: Master) -> None:
 # --- Sharing between masters ------------------------------------------------------------------
 
 
-# B4
+# guarantee: one-poller-per-source
 def test_masters_meet_by_name_under_ids_of_their_own(
     sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:
@@ -253,7 +255,7 @@ def test_masters_meet_by_name_under_ids_of_their_own(
     assert wait(sources.getChangeSource, unrelated[0].id) == unrelated[0]
 
 
-# C4
+# guarantee: one-owner
 def test_of_many_that_claim_at_once_one_owns(
     sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:

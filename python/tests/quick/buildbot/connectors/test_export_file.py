@@ -1,4 +1,6 @@
-"""Python's export files round-trip, and any damage is detected (S7)."""
+"""Python's export files round-trip, and any damage is detected."""
+
+# guarantee: lossless-export
 
 from __future__ import annotations
 
@@ -58,25 +60,25 @@ def bad(file: bytes) -> BadExportError:
     return raised.value
 
 
-# S7
+# guarantee: lossless-export
 def test_what_is_written_is_what_the_command_writes() -> None:
     assert written() == FILE
 
 
-# S7
+# guarantee: lossless-export
 def test_what_the_command_writes_is_read() -> None:
     reader = Reader(io.BytesIO(FILE))
     assert reader.head == HEAD
     assert list(reader) == list(enumerate(ROWS, start=2))
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_a_file_cut_anywhere_is_refused_at_its_last_line() -> None:
     for length in range(len(FILE)):
         assert bad(FILE[:length]).line == FILE[:length].count(b"\n") + 1, length
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_a_file_with_any_byte_changed_is_refused() -> None:
     for place in range(len(FILE)):
         for flip in (0x01, 0x20, 0x80):
@@ -85,7 +87,7 @@ def test_a_file_with_any_byte_changed_is_refused() -> None:
             bad(bytes(changed))
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 @pytest.mark.parametrize(
     ("change", "what"),
     [
@@ -104,7 +106,7 @@ def test_errors_say_what_is_wrong(change: dict[str, object], what: str) -> None:
     assert what in error.what
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_errors_name_the_line() -> None:
     lines = FILE.splitlines(keepends=True)
     missing = bad(b"".join([*lines[:2], *lines[3:]]))
@@ -119,7 +121,7 @@ def test_errors_name_the_line() -> None:
     assert (nothing.line, nothing.what) == (2, "it is no object of JSON")
 
 
-# G9
+# guarantee: bounded-resources
 def test_a_line_without_end_is_not_read_to_its_end() -> None:
     class Endless(io.RawIOBase):
         def readline(self, size: int | None = -1) -> bytes:

@@ -1,4 +1,6 @@
-"""The connectors identify objects by name, even after the cluster is replaced (B4)."""
+"""The connectors identify objects by name, even after the cluster is replaced."""
+
+# guarantee: one-poller-per-source
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The state connector looks a removed object up again by its name (B4, S9)."""
+"""The state connector looks a removed object up again by its name."""
+
+# guarantee: one-poller-per-source, safe-removal
 
 from __future__ import annotations
 

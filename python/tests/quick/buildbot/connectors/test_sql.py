@@ -1,4 +1,6 @@
-"""State moves between Buildbot's SQL database and exports, losslessly and with its ids (S7)."""
+"""State moves between Buildbot's SQL database and exports, losslessly and with its ids."""
+
+# guarantee: lossless-export
 
 from __future__ import annotations
 
@@ -56,7 +58,7 @@ def run(*arguments: str, source: bytes = b"") -> subprocess.CompletedProcess[byt
     )
 
 
-# S7
+# guarantee: lossless-export
 def test_rows_go_out_and_in_under_their_ids(full: Database, empty: Database) -> None:
     export = exported(full)
     done = write(empty, export)
@@ -69,14 +71,14 @@ def test_rows_go_out_and_in_under_their_ids(full: Database, empty: Database) -> 
     assert exported(empty) == export
 
 
-# S7
+# guarantee: lossless-export
 def test_what_is_there_is_passed_over(full: Database) -> None:
     before = full.rows()
     assert write(full, exported(full)).written == 0
     assert full.rows() == before
 
 
-# S7
+# guarantee: lossless-export
 def test_an_export_goes_on_where_rows_are_missing(full: Database) -> None:
     export = exported(full)
     before = full.rows()
@@ -87,7 +89,7 @@ def test_an_export_goes_on_where_rows_are_missing(full: Database) -> None:
     assert full.rows() == before
 
 
-# S7
+# guarantee: lossless-export
 @pytest.mark.parametrize(
     ("row", "mine", "found"),
     [
@@ -117,7 +119,7 @@ def test_a_row_that_contradicts_is_refused(full: Database, row: Row, mine: str, 
     assert f"the database has {found}" in error.cause
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_an_error_is_three_lines_whatever_is_in_it(full: Database) -> None:
     error = refused(full, export_of(ValueRow(5, "no json", b"two\r\nlines")))
     assert error.text().splitlines() == [
@@ -129,7 +131,7 @@ def test_an_error_is_three_lines_whatever_is_in_it(full: Database) -> None:
     ]
 
 
-# S7
+# guarantee: lossless-export
 def test_values_are_overwritten_if_that_is_asked_for(full: Database) -> None:
     rows = full.rows()["object_state"]
     assert write(full, export_of(ValueRow(2, "nan", b"2")), overwrite=True).written == 1
@@ -137,27 +139,27 @@ def test_values_are_overwritten_if_that_is_asked_for(full: Database) -> None:
     refused(full, export_of(ObjectRow(5, "poller", "Other")), overwrite=True)
 
 
-# S7
+# guarantee: lossless-export
 def test_ids_that_buildbot_gives_out_later_are_higher(full: Database) -> None:
     write(full, export_of(ObjectRow(1 << 40, "high", "c")))
     full.insert(Model.objects, {"name": "next", "class_name": "c"})
     assert max(row[0] for row in full.rows()["objects"]) == (1 << 40) + 1
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_a_damaged_export_changes_nothing(full: Database, empty: Database) -> None:
     export = exported(full)
     error = refused(empty, export[:-20])
     assert (error.code, error.help.startswith("nothing was written")) == ("bad-export", True)
 
 
-# S7
+# guarantee: lossless-export
 def test_groups_have_no_place_there_and_are_counted(empty: Database) -> None:
     done = write(empty, export_of(ChangeSourceRow(1, "a", "g"), ChangeSourceRow(2, "b", None)))
     assert (done.written, done.ungrouped) == (2, 1)
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_state_of_no_object_is_not_left_behind_in_silence(full: Database) -> None:
     full.insert(Model.object_state, {"objectid": 77, "name": "x", "value_json": "1"})
     with pytest.raises(sql.SqlError, match="it is of object 77") as raised:
@@ -165,7 +167,7 @@ def test_state_of_no_object_is_not_left_behind_in_silence(full: Database) -> Non
     assert raised.value.code == "buildbot-database"
 
 
-# G11
+# guarantee: checked-input
 def test_what_is_no_database_is_refused_and_none_is_made(tmp_path: Path) -> None:
     missing = tmp_path / "missing.sqlite"
     with pytest.raises(sql.SqlError, match="is no file"):
@@ -181,7 +183,7 @@ def test_what_is_no_database_is_refused_and_none_is_made(tmp_path: Path) -> None
             sql.read(url, io.BytesIO())
 
 
-# S7
+# guarantee: lossless-export
 def test_a_database_is_read_as_of_one_moment(full: Database) -> None:
     before = exported(full)
     with sql.connect(full.url, to_write=False) as connection:
@@ -193,7 +195,7 @@ def test_a_database_is_read_as_of_one_moment(full: Database) -> None:
     assert b'"late"' in exported(full)
 
 
-# S7
+# guarantee: lossless-export
 def test_the_program_reads_and_writes(full: Database, empty: Database) -> None:
     read = run("read", full.url)
     assert (read.returncode, read.stdout) == (0, exported(full)), read.stderr
@@ -212,7 +214,7 @@ def test_the_program_reads_and_writes(full: Database, empty: Database) -> None:
     assert json.loads(overwritten.stdout) == {"written": 1, "ungrouped": 0}
 
 
-# S7
+# guarantee: lossless-export
 def test_many_rows_are_not_all_in_memory(full: Database, empty: Database) -> None:
     count = scale(100_000, 5_000)
     objects = [{"id": 100 + i, "name": f"o{i}", "class_name": "c"} for i in range(count // 10)]

@@ -1,4 +1,6 @@
-"""The command moves state from a Buildbot database into a cluster and back, losslessly (S7)."""
+"""The command moves state from a Buildbot database into a cluster and back, losslessly."""
+
+# guarantee: lossless-export
 
 from __future__ import annotations
 
@@ -63,7 +65,7 @@ def command(cluster: Cluster, namespace: str) -> Command:
     return Command(cluster, namespace)
 
 
-# S7
+# guarantee: lossless-export
 def test_a_database_goes_through_a_cluster(
     command: Command, full: Database, empty: Database
 ) -> None:
@@ -79,7 +81,7 @@ def test_a_database_goes_through_a_cluster(
     assert command.ok("export", "--to-buildbot-sql", empty.url)["written"] == "0"
 
 
-# S7 B4
+# guarantee: lossless-export, one-poller-per-source
 def test_masters_find_what_was_moved_in(
     command: Command, full: Database, client: Client, tmp_path: Path, template: Path
 ) -> None:
@@ -94,7 +96,7 @@ def test_masters_find_what_was_moved_in(
             Reactor.wait(state.getState, objectid, "no json")
 
 
-# S7 G11
+# guarantee: lossless-export, checked-input
 def test_contradictions_are_refused_on_both_ways(
     command: Command, full: Database, empty: Database
 ) -> None:
@@ -120,7 +122,7 @@ def test_contradictions_are_refused_on_both_ways(
     assert all(not rows for rows in empty.rows().values())
 
 
-# S7 G9
+# guarantee: lossless-export, bounded-resources
 def test_what_the_cluster_does_not_take_is_named(command: Command, full: Database) -> None:
     full.insert(Model.object_state, {"objectid": 2, "name": "", "value_json": "1"})
     exit_code, error = command.refused("import", "--from-buildbot-sql", full.url)
@@ -128,7 +130,7 @@ def test_what_the_cluster_does_not_take_is_named(command: Command, full: Databas
     assert "the key is empty" in error["what"]
 
 
-# G11
+# guarantee: checked-input
 def test_what_cannot_be_run_or_read_is_told_apart(
     command: Command, full: Database, tmp_path: Path
 ) -> None:

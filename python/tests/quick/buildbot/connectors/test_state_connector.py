@@ -1,4 +1,6 @@
-"""The state connector matches Buildbot's own, and avoids common pitfalls (S, B3, B4)."""
+"""The state connector matches Buildbot's own, and avoids common pitfalls."""
+
+# guarantee: compatible-connectors, one-poller-per-source
 
 from __future__ import annotations
 
@@ -164,7 +166,7 @@ def step(both: Both, choice: random.Random) -> str:
     return done
 
 
-# B3
+# guarantee: compatible-connectors
 @pytest.mark.parametrize("seed", range(scale(8, 2)))
 def test_random_calls_get_what_buildbots_own_get(both: Both, seed: int) -> None:
     steps = scale(1000, 100)
@@ -180,7 +182,7 @@ def test_random_calls_get_what_buildbots_own_get(both: Both, seed: int) -> None:
     report("state connector: random calls with equal results, for each seed", steps)
 
 
-# B3 G4
+# guarantee: compatible-connectors, exactly-once
 def test_random_calls_get_the_same_while_leaders_die(
     tmp_path: Path, template: Path, faulty_cluster: Cluster, namespace: str
 ) -> None:
@@ -226,7 +228,7 @@ def same_values_stand(both: Both) -> None:
 # --- Bytes ------------------------------------------------------------------------------------
 
 
-# B3 S2
+# guarantee: compatible-connectors, opaque-values
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -248,7 +250,7 @@ def test_values_are_kept_byte_for_byte(
     assert repr(wait(state.getState, objectid, "k")) == repr(value)
 
 
-# G9
+# guarantee: bounded-resources
 def test_a_value_that_is_too_large_is_refused(state: StateConnector) -> None:
     objectid = wait(state.getObjectId, "o", "C")
     with pytest.raises(BadRequest, match="1,048,577"):
@@ -256,7 +258,7 @@ def test_a_value_that_is_too_large_is_refused(state: StateConnector) -> None:
     assert wait(state.getState, objectid, "k", "absent") == "absent"
 
 
-# B3
+# guarantee: compatible-connectors
 def test_a_value_is_encoded_before_the_call_returns(state: StateConnector) -> None:
     objectid = wait(state.getObjectId, "o", "C")
 
@@ -273,7 +275,7 @@ def test_a_value_is_encoded_before_the_call_returns(state: StateConnector) -> No
 # --- Common pitfalls --------------------------------------------------------------------------
 
 
-# B3
+# guarantee: compatible-connectors
 def test_no_cache_of_an_earlier_connector_answers(
     master: Master, cluster: Cluster, namespace: str
 ) -> None:
@@ -289,7 +291,7 @@ def test_no_cache_of_an_earlier_connector_answers(
         assert "objectids" in master.caches._caches, "the trap has moved"
 
 
-# B3
+# guarantee: compatible-connectors
 def test_no_default_is_told_by_identity(state: StateConnector) -> None:
     assert StateConnector.Thunk is StateConnectorComponent.Thunk
     objectid = wait(state.getObjectId, "o", "C")
@@ -299,7 +301,7 @@ def test_no_default_is_told_by_identity(state: StateConnector) -> None:
         wait(state.getState, objectid, "k", StateConnectorComponent.Thunk)
 
 
-# B3
+# guarantee: compatible-connectors
 def test_signatures_are_buildbots(state: StateConnector) -> None:
     for name in (
         "getObjectId",
@@ -313,7 +315,7 @@ def test_signatures_are_buildbots(state: StateConnector) -> None:
         assert parameters(getattr(state, name)) == parameters(getattr(state.stock, name)), name
 
 
-# B3
+# guarantee: compatible-connectors
 def test_callers_may_yield_and_await(state: StateConnector) -> None:
     @inlineCallbacks
     def yielding() -> Any:
@@ -341,7 +343,7 @@ class NoReactor:
         raise AssertionError(f"the reactor was asked for {name}")
 
 
-# B3
+# guarantee: compatible-connectors
 def test_thread_methods_need_no_reactor(
     tmp_path: Path, template: Path, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -367,7 +369,7 @@ class AtOnce:
         function(*args, **kwargs)
 
 
-# B3
+# guarantee: compatible-connectors
 def test_results_come_on_twisteds_reactor_whatever_the_masters_is(
     master: Master, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -390,7 +392,7 @@ def test_results_come_on_twisteds_reactor_whatever_the_masters_is(
     assert set(wait(threads)) == {wait(threading.get_ident)}
 
 
-# B3
+# guarantee: compatible-connectors
 def test_null_counts_as_missing_and_stays(state: StateConnector, client: Client) -> None:
     objectid = wait(state.getObjectId, "o", "C")
     wait(state.setState, objectid, "k", None)
@@ -401,7 +403,7 @@ def test_null_counts_as_missing_and_stays(state: StateConnector, client: Client)
     assert wait(state.getState, objectid, "k") is None
 
 
-# B3
+# guarantee: compatible-connectors
 @pytest.mark.parametrize("length", [255, 256, 2000])
 def test_long_names_are_cut_alike_in_all_methods(
     state: StateConnector, client: Client, length: int
@@ -425,7 +427,7 @@ def test_long_names_are_cut_alike_in_all_methods(
 # --- Sharing between masters ------------------------------------------------------------------
 
 
-# S4
+# guarantee: create-once
 def test_one_of_many_creates_and_all_get_that_value(
     tmp_path: Path, template: Path, client: Client
 ) -> None:
@@ -463,7 +465,7 @@ def with_databases(
     assert len({value for _, value in found}) == 1
 
 
-# B4
+# guarantee: one-poller-per-source
 def test_ids_mean_the_same_before_and_after(master: Master, state: StateConnector) -> None:
     insert(master, master.db.model.objects, id=77, name="o", class_name="C")
     before = wait(master.db.state.getObjectId, "o", "C")
@@ -473,7 +475,7 @@ def test_ids_mean_the_same_before_and_after(master: Master, state: StateConnecto
     assert wait(master.db.state.getState, before, "k", "nothing here") == "nothing here"
 
 
-# B4
+# guarantee: one-poller-per-source
 @pytest.mark.parametrize("key", ["lastCodebases", "upstream_bsids"])
 def test_ids_of_local_rows_stay_local(
     master: Master, state: StateConnector, client: Client, key: str
@@ -497,7 +499,7 @@ class Fenced(StateConnector):
         return self.under
 
 
-# S8
+# guarantee: fenced-writes
 def test_writes_are_refused_once_their_claim_has_moved_on(master: Master, client: Client) -> None:
     sources = client.changesources
     source, owner = sources.find_id("source"), client.masters.find_id("m")
@@ -514,7 +516,7 @@ def test_writes_are_refused_once_their_claim_has_moved_on(master: Master, client
     assert stored(client, "o", "C") == {"k": b"1"}
 
 
-# B2 G5
+# guarantee: fork-and-signal-safety, three-outcomes
 def test_nothing_connects_before_a_value_is_asked_for(master: Master) -> None:
     client = Client("127.0.0.1:1", deadline=0.5)
     state = StateConnector(master.db.state, client, deadline=0.5)
@@ -525,7 +527,7 @@ def test_nothing_connects_before_a_value_is_asked_for(master: Master) -> None:
     client.close()
 
 
-# B2
+# guarantee: fork-and-signal-safety
 def test_calls_take_their_deadline_and_no_longer(master: Master) -> None:
     client = Client("127.0.0.1:1", deadline=NEVER)
     state = StateConnector(master.db.state, client, deadline=0.3)
@@ -537,7 +539,7 @@ def test_calls_take_their_deadline_and_no_longer(master: Master) -> None:
     client.close()
 
 
-# S3
+# guarantee: first-writer-wins
 def test_of_two_writes_at_once_the_first_stands_and_both_learn_it(
     tmp_path: Path, template: Path, cluster: Cluster, namespace: str
 ) -> None:

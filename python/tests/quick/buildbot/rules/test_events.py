@@ -1,4 +1,6 @@
-"""D19: which messages the site's services get while the role moves, and how many are held."""
+"""Which messages the site's services get while the role moves, and how many are held."""
+
+# guarantee: custom-code-runs-unchanged
 
 from __future__ import annotations
 

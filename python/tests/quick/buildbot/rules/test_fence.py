@@ -1,4 +1,6 @@
-"""D3, D4, D8: the fence, the beats, and the ids of changes."""
+"""The fence, the beats, and the ids of changes."""
+
+# guarantee: fenced-database-writes, database-identity
 
 from __future__ import annotations
 

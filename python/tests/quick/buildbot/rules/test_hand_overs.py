@@ -1,4 +1,6 @@
-"""D11, D19: a hand-over beside starting instances, and between releases with other names."""
+"""A hand-over beside starting instances, and between releases with other names."""
+
+# guarantee: lossless-clean-stop, custom-code-runs-unchanged
 
 from __future__ import annotations
 

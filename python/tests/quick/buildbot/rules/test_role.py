@@ -1,4 +1,6 @@
-"""D9, D11: who gets the role, when a master drains, and who may enter a lock meanwhile."""
+"""Who gets the role, when a master drains, and who may enter a lock meanwhile."""
+
+# guarantee: one-active-master, lossless-clean-stop
 
 from __future__ import annotations
 

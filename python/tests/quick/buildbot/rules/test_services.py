@@ -1,4 +1,6 @@
-"""D18: services that fail, and reconfigurations that hang, while the role moves."""
+"""Services that fail, and reconfigurations that hang, while the role moves."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

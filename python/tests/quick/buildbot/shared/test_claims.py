@@ -1,4 +1,6 @@
-"""D2, D19: a service runs where its claim is, through stops, reconfigurations and hand-overs."""
+"""A service runs where its claim is, through stops, reconfigurations and hand-overs."""
+
+# guarantee: silent-masters-are-replaced, custom-code-runs-unchanged
 
 from __future__ import annotations
 

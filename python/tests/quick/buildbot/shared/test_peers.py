@@ -1,4 +1,6 @@
-"""D2, D10: when another master counts as alive, as silent, and as due for a take-over."""
+"""When another master counts as alive, as silent, and as due for a take-over."""
+
+# guarantee: silent-masters-are-replaced, fast-standby-takeover
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D3, D4: a scheduler gets each change exactly once, and writes only under its claim."""
+"""A scheduler gets each change exactly once, and writes only under its claim."""
+
+# guarantee: fenced-database-writes, changes-are-scheduled-once
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D4: after an error, a change waits or is skipped loudly, and an operator can retry it."""
+"""After an error, a change waits or is skipped loudly, and an operator can retry it."""
+
+# guarantee: changes-are-scheduled-once
 
 from __future__ import annotations
 

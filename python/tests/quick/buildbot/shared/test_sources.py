@@ -1,4 +1,6 @@
-"""D3: a change source adds each change exactly once, and moves if its polls hang or fail."""
+"""A change source adds each change exactly once, and moves if its polls hang or fail."""
+
+# guarantee: fenced-database-writes
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D2, D8: an heir takes a silent master's services at once, and its builds after the grace."""
+"""An heir takes a silent master's services at once, and its builds after the grace."""
+
+# guarantee: silent-masters-are-replaced, database-identity
 
 from __future__ import annotations
 

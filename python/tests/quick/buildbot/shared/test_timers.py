@@ -1,4 +1,6 @@
-"""D3, D4: a scheduler's timer builds once, after the newest changes, and only under its claim."""
+"""A scheduler's timer builds once, after the newest changes, and only under its claim."""
+
+# guarantee: fenced-database-writes, changes-are-scheduled-once
 
 from __future__ import annotations
 

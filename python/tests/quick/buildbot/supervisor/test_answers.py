@@ -1,4 +1,6 @@
-"""D18: when a start, restart or stop returns, and what it says until then."""
+"""When a start, restart or stop returns, and what it says until then."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

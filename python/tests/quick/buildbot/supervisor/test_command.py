@@ -1,4 +1,6 @@
-"""D16, D18: what the command asks of a supervisor of any release, and what it tells its user."""
+"""What the command asks of a supervisor of any release, and what it tells its user."""
+
+# guarantee: drop-in-supervisor, deploys-report-their-outcome
 
 from __future__ import annotations
 

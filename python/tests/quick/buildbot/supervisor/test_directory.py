@@ -1,4 +1,6 @@
-"""D16: the supervisor's files, the turns at ``master.cfg``, and Buildbot's flags."""
+"""The supervisor's files, the turns at ``master.cfg``, and Buildbot's flags."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

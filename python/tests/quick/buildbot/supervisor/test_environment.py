@@ -1,4 +1,6 @@
-"""D18: a restart warns of each variable that the masters do not get as the caller expects."""
+"""A restart warns of each variable that the masters do not get as the caller expects."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16, D18: which code the site runs when restarts overlap, or fail after their trial."""
+"""Which code the site runs when restarts overlap, or fail after their trial."""
+
+# guarantee: drop-in-supervisor, deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D18: which masters the supervisor kills, and which it starts again."""
+"""Which masters the supervisor kills, and which it starts again."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: a restart under a memory limit spares the active master. The kernel's files are copies."""
+"""A restart under a memory limit spares the active master. The kernel's files are copies."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: which processes count as a directory's supervisor, stock master, or coming start."""
+"""Which processes count as a directory's supervisor, stock master, or coming start."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: when the embedded node runs, when it is killed, and when it starts empty."""
+"""When the embedded node runs, when it is killed, and when it starts empty."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16, D18: who may start a site in a directory."""
+"""Who may start a site in a directory."""
+
+# guarantee: drop-in-supervisor, deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: children end with the supervisor, and a master's commands end with their session."""
+"""Children end with the supervisor, and a master's commands end with their session."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D18: the active master reconfigures first, and the others follow only if it has succeeded."""
+"""The active master reconfigures first, and the others follow only if it has succeeded."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16, D18: a restart takes effect, fails, or says what it waits for."""
+"""A restart takes effect, fails, or says what it waits for."""
+
+# guarantee: drop-in-supervisor, deploys-report-their-outcome
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: the supervisor's loop serves callers, signals and systemd, also as a daemon."""
+"""The supervisor's loop serves callers, signals and systemd, also as a daemon."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: the site's listening sockets outlast its masters, and close when none needs them."""
+"""The site's listening sockets outlast its masters, and close when none needs them."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

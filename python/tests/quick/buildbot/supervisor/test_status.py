@@ -1,4 +1,6 @@
-"""D18: ``status`` shows the masters, an unfinished deploy, and each thing that is wrong."""
+"""``status`` shows the masters, an unfinished deploy, and each thing that is wrong."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

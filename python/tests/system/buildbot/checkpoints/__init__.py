@@ -1,1 +1,3 @@
-"""B10: masters with ``standby=True`` and a database each."""
+"""Masters with ``standby=True`` and a database each."""
+
+# guarantee: work-survives-its-master

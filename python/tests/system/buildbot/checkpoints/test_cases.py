@@ -1,4 +1,6 @@
-"""B10: cases in which a simpler design lost work, or built an old commit after a newer one."""
+"""Cases in which a simpler design lost work, or built an old commit after a newer one."""
+
+# guarantee: work-survives-its-master
 
 from __future__ import annotations
 

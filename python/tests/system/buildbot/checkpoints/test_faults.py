@@ -1,4 +1,6 @@
-"""B10: a fault loses no accepted work, and repeats only what was running."""
+"""A fault loses no accepted work, and repeats only what was running."""
+
+# guarantee: work-survives-its-master
 
 from __future__ import annotations
 

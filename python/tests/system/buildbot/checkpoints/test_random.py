@@ -1,4 +1,6 @@
-"""B10: three masters under random faults lose nothing, and deploy in order."""
+"""Three masters under random faults lose nothing, and deploy in order."""
+
+# guarantee: work-survives-its-master
 
 from __future__ import annotations
 

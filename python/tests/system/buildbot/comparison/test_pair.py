@@ -1,4 +1,6 @@
-"""D15: each request ends as on stock Buildbot, with a standby behind the shipped proxy."""
+"""Each request ends as on stock Buildbot, with a standby behind the shipped proxy."""
+
+# guarantee: site-policy-is-kept
 
 from __future__ import annotations
 

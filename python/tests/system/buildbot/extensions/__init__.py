@@ -1,1 +1,3 @@
-"""D15, D19: Buildbot's own tests, and a site's own code, with real masters in one process."""
+"""Buildbot's own tests, and a site's own code, with real masters in one process."""
+
+# guarantee: site-policy-is-kept, custom-code-runs-unchanged

@@ -1,4 +1,6 @@
-"""D19: a site's own code works as on stock Buildbot. The scenarios are in the files beside this."""
+"""A site's own code works as on stock Buildbot. The scenarios are in the files beside this."""
+
+# guarantee: custom-code-runs-unchanged
 
 from __future__ import annotations
 

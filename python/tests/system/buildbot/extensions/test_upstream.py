@@ -1,7 +1,9 @@
-"""D15: Buildbot's own integration tests pass with the plug-in in each master, and a real node.
+"""Buildbot's own integration tests pass with the plug-in in each master, and a real node.
 
 They are only in Buildbot's source package, which is fetched from PyPI. No difference is accepted.
 """
+
+# guarantee: site-policy-is-kept
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""L4, L6: rarer cases of ``util.HoldfastLock``."""
+"""Rarer cases of ``util.HoldfastLock``."""
+
+# guarantee: lock-capacity, lost-locks-are-reported
 
 from __future__ import annotations
 
@@ -130,7 +132,7 @@ def test_without_the_cluster_requests_wait_and_a_stopped_step_leaves_no_waiter_b
     bench.finish("holder", "late")
 
 
-# L6
+# guarantee: lost-locks-are-reported
 def test_lock_that_an_operator_releases_stops_its_build_which_runs_again(bench, cluster):
     request = bench.request("released", locks=[exclusive("released")])
     bench.enters("released")

@@ -1,4 +1,6 @@
-"""L3, L4: masters share a lock for two builds, despite master and cluster faults."""
+"""Masters share a lock for two builds, despite master and cluster faults."""
+
+# guarantee: lost-locks-are-reported, lock-capacity
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""L3 to L6: ``util.HoldfastLock`` with a database for each master; see also test_lock_cases.py."""
+"""``util.HoldfastLock`` with a database for each master; see also test_lock_cases.py."""
+
+# guarantee: lost-locks-are-reported, lock-capacity
 
 from __future__ import annotations
 
@@ -76,7 +78,7 @@ def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
         HoldfastLock("a")
 
 
-# L4, L5
+# guarantee: lock-capacity, visible-lock-holders
 def test_builds_count_with_others_and_take_turns_with_them(bench):
     other = bench.hold("count", capacity=3)
     first = bench.request("first", locks=[counting("count", 3, 2)])
@@ -98,7 +100,7 @@ def test_builds_count_with_others_and_take_turns_with_them(bench):
     bench.finish("second")
 
 
-# L3, L6
+# guarantee: lost-locks-are-reported
 def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(bench):
     bench.reconfigure(build_grace=0)
     request = bench.request("shell", "shell", locks=[exclusive("cut")])
@@ -119,7 +121,8 @@ def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(ben
 
 
 def test_request_that_waits_for_a_grant_passes_no_worker_on(bench):
-    """D15: Buildbot hands a refused worker to the next request, without asking ``nextWorker``."""
+    """Buildbot hands a refused worker to the next request, without asking ``nextWorker``."""
+    # guarantee: site-policy-is-kept
     with bench.hold("wished"):
         bench.request("waiting", "picky", wish="w1", locks=[exclusive("wished")])
         bench.queues("wished")

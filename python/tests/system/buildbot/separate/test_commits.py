@@ -1,4 +1,6 @@
-"""Commits while masters die, stop and freeze: none is missed, none is added twice (B8)."""
+"""Commits while masters die, stop and freeze: none is missed, none is added twice."""
+
+# guarantee: no-lost-change
 
 from __future__ import annotations
 
@@ -54,7 +56,7 @@ def commit_on(repository, seconds):
         pause.wait(seconds * count / COMMITS)
 
 
-# B8
+# guarantee: no-lost-change
 def test_no_commit_is_missed_or_added_twice(both, repository):
     first = len(repository.revisions)
     committing = threading.Thread(
@@ -93,8 +95,9 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
     assert max(counted.values()) <= 2
 
 
-# B8: changes that the first owner added before storing its state are not added again. B6: when it
+# Changes that the first owner added before storing its state are not added again. When it
 # resumes, it does not add the changes that it was about to add.
+# guarantee: no-lost-change, no-poll-after-lease-loss
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
 def test_owner_is_lost_amid_a_poll(both, repository, fault):
     both.start()
@@ -119,7 +122,8 @@ def test_owner_is_lost_amid_a_poll(both, repository, fault):
     assert max(counts(both, more).values()) == 1
 
 
-# B8: a change is marked only when the schedulers have it.
+# A change is marked only when the schedulers have it.
+# guarantee: no-lost-change
 def test_owner_is_killed_before_its_scheduler_has_stored_a_change(both, repository):
     owner, _ = both.start().owner()
     body = """
@@ -135,7 +139,8 @@ def test_owner_is_killed_before_its_scheduler_has_stored_a_change(both, reposito
     wait_until(lambda: not missing(both, added), lambda: f"missing: {missing(both, added)}")
 
 
-# B8: a poll that is stopped halfway does not forget the branches that it has not reached.
+# A poll that is stopped halfway does not forget the branches that it has not reached.
+# guarantee: no-lost-change
 def test_poll_that_is_stopped_keeps_its_state(both, repository):
     owner, heir = both.start().owner()
     body = """
@@ -162,7 +167,8 @@ def test_poll_that_is_stopped_keeps_its_state(both, repository):
     wait_until(lambda: heir.changes()[-2:] == added, "the heir has missed commits")
 
 
-# B4: code that reacts to a change is not part of the poll that adds it.
+# Code that reacts to a change is not part of the poll that adds it.
+# guarantee: one-poller-per-source
 def test_state_of_a_reaction_is_stored_at_once(both):
     owner, _ = both.start().owner()
     body = """
@@ -187,7 +193,8 @@ def test_state_of_a_reaction_is_stored_at_once(both):
     assert owner.ask(body) == ["r", 0]
 
 
-# B6: a poll that has lost its claim adds and stores nothing, even if it was not notified.
+# A poll that has lost its claim adds and stores nothing, even if it was not notified.
+# guarantee: no-poll-after-lease-loss
 def test_poll_without_its_claim_changes_nothing(both):
     owner, _ = both.start().owner()
     body = """

@@ -8,7 +8,8 @@ from tests.support.buildbot.masters import now
 from tests.support.scale import HANG, bound, report, scale, summary
 
 
-# B6: a master that stops cleanly hands over at once, but only after it has stopped polling.
+# A master that stops cleanly hands over at once, but only after it has stopped polling.
+# guarantee: no-poll-after-lease-loss
 def test_stopped_owner_hands_over(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):
@@ -26,7 +27,8 @@ def test_stopped_owner_hands_over(pair, claimant):
     assert max(took) <= bound(0.3)
 
 
-# B6: a master that was frozen for longer than its lease never polls under its stale claim.
+# A master that was frozen for longer than its lease never polls under its stale claim.
+# guarantee: no-poll-after-lease-loss
 def test_frozen_owner_makes_no_stray_poll(pair):
     strays = 0
     rounds = scale(15, 1)
@@ -44,7 +46,8 @@ def test_frozen_owner_makes_no_stray_poll(pair):
     assert strays == 0
 
 
-# B6: the clock check alone keeps it from polling, even if it is never notified of the loss.
+# The clock check alone keeps it from polling, even if it is never notified of the loss.
+# guarantee: no-poll-after-lease-loss
 def test_frozen_owner_that_is_not_told_makes_no_stray_poll(pair):
     owner, heir = pair.owner()
     owner.forget_log()

@@ -49,7 +49,7 @@ def both(_both):
     return _both.masters
 
 
-# C9
+# guarantee: lost-claims-are-reported
 def test_move_while_the_owner_is_cut_off_within_its_lease(both, cluster, repository):
     owner, heir = both
     (owner.path / CUT).touch()

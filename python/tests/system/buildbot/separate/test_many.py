@@ -7,7 +7,8 @@ from tests.support.cluster import wait_until
 from tests.support.scale import bound, report, scale
 
 
-# C6, B7: the other master polls all of a dead master's sources within a second of lease expiry.
+# The other master polls all of a dead master's sources within a second of lease expiry.
+# guarantee: fair-claim-queue, polling-fails-over
 def test_all_sources_move(cluster, site):
     sources = scale(200, 20)
     config = holdfast(cluster, "many") + (

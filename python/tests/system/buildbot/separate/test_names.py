@@ -1,4 +1,6 @@
-"""The cluster identifies everything by name: state is in the right place, ids are local (B4)."""
+"""The cluster identifies everything by name: state is in the right place, ids are local."""
+
+# guarantee: one-poller-per-source
 
 from __future__ import annotations
 
@@ -30,14 +32,16 @@ def get(master, name, kind, key):
     return master.ask(GET.format(name=name, kind=kind, key=key))
 
 
-# B4: state that belongs to neither a scheduler nor a change source is shared by all masters.
+# State that belongs to neither a scheduler nor a change source is shared by all masters.
+# guarantee: one-poller-per-source
 def test_other_objects_are_shared(pair):
     first, second = pair.masters
     assert put(first, "mine", "tests.Mine", "key", [1, {"a": None}]) is None
     assert get(second, "mine", "tests.Mine", "key") == [1, {"a": None}]
 
 
-# B4: a scheduler's state refers to rows in its own master's database.
+# A scheduler's state refers to rows in its own master's database.
+# guarantee: one-poller-per-source
 @pytest.mark.parametrize(
     ("name", "kind", "key"),
     [
@@ -54,7 +58,8 @@ def test_state_of_schedulers_stays_local(pair, name, kind, key):
     assert get(second, name, kind, key) == "none"
 
 
-# B6, S8: only the owner writes the state of a change source.
+# Only the owner writes the state of a change source.
+# guarantee: no-poll-after-lease-loss, fenced-writes
 def test_state_of_a_change_source_is_its_owners(pair):
     owner, other = pair.owner()
     kind = "StampedGitPoller"
@@ -65,7 +70,8 @@ def test_state_of_a_change_source_is_its_owners(pair):
     assert get(owner, "git", kind, "probe") == "by the owner"
 
 
-# B3: a value is created once, by the first caller.
+# A value is created once, by the first caller.
+# guarantee: compatible-connectors
 def test_value_is_created_once_for_all(pair):
     first, second = pair.masters
     body = (
@@ -76,7 +82,8 @@ def test_value_is_created_once_for_all(pair):
     assert second.ask(body.format(value="second")) == "first"
 
 
-# B4: each master sees its own ids, for itself and for others.
+# Each master sees its own ids, for itself and for others.
+# guarantee: one-poller-per-source
 def test_change_sources_have_local_ids(pair):
     owner, other = pair.owner()
     body = """

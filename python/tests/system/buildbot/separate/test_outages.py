@@ -26,7 +26,8 @@ def longest_gap(pair, since, until):
     return max(later - earlier for earlier, later in zip(polls, polls[1:]))
 
 
-# M7, G3: kills the leader, then each node, including the one that the owner talks to.
+# Kills the leader, then each node, including the one that the owner talks to.
+# guarantee: prompt-takeover, any-node-serves
 @pytest.mark.parametrize("node", scale(["leader", "n1", "n2", "n3"], ["leader"]))
 def test_polling_survives_a_node(pair_cluster, pair, node):
     turns = len(pair.turns())
@@ -42,7 +43,8 @@ def test_polling_survives_a_node(pair_cluster, pair, node):
     assert len(pair.turns()) <= turns + 1
 
 
-# M5, B6: a master that is cut off stops before the other one begins, and does not resume.
+# A master that is cut off stops before the other one begins, and does not resume.
+# guarantee: holder-knows-first, no-poll-after-lease-loss
 def test_owner_is_cut_off(pair):
     for _ in range(scale(5, 1)):
         owner, heir = pair.owner()
@@ -66,7 +68,8 @@ def test_owner_is_cut_off(pair):
         assert len(pair.turns()) == turns + 1
 
 
-# B5: masters start without a cluster, and one becomes active as soon as the cluster is up.
+# Masters start without a cluster, and one becomes active as soon as the cluster is up.
+# guarantee: starts-without-the-cluster
 def test_start_without_a_cluster(pair_cluster, pair):
     pair.stop()
     pair_cluster.stop()
@@ -89,8 +92,9 @@ def test_start_without_a_cluster(pair_cluster, pair):
     assert len(pair.turns()) == turns
 
 
-# G4, B6: the cluster is deleted and a new one is formed on its ports (`down --purge` and `up`).
+# The cluster is deleted and a new one is formed on its ports (`down --purge` and `up`).
 # Running masters claim their change sources there, and one of them polls.
+# guarantee: exactly-once, no-poll-after-lease-loss
 def test_masters_go_on_with_a_cluster_that_has_replaced_theirs(pair_cluster, pair_namespace, pair):
     pair_cluster.replace()
     back = now()

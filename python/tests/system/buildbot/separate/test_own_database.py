@@ -1,4 +1,6 @@
-"""No work is lost if a master's database fails or has a crashed master's leftovers (B8)."""
+"""No work is lost if a master's database fails or has a crashed master's leftovers."""
+
+# guarantee: no-lost-change
 
 from __future__ import annotations
 

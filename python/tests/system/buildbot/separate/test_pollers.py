@@ -145,7 +145,8 @@ def wait_added(both, revisions):
     wait_until(lambda: not missing(), lambda: f"not added: {missing()}")
 
 
-# B4: the plug-in resumes from the progress that the master stored without it, under any name.
+# The plug-in resumes from the progress that the master stored without it, under any name.
+# guarantee: one-poller-per-source
 def test_what_was_seen_is_not_announced_again(both, cluster, places):
     first, second = both.masters
     places.forge.pulls = {1: 1}
@@ -170,8 +171,9 @@ def test_what_was_seen_is_not_announced_again(both, cluster, places):
     assert second.changes() == []
 
 
-# B6: a pull request is not lost if its owner freezes after storing it as seen but before adding it.
+# A pull request is not lost if its owner freezes after storing it as seen but before adding it.
 # Stock Buildbot would add it afterwards.
+# guarantee: no-poll-after-lease-loss
 def test_owner_stands_still_between_seen_and_added(both, places):
     first, _ = both.masters
     places.forge.asked_files.clear()
@@ -189,7 +191,8 @@ def test_owner_stands_still_between_seen_and_added(both, places):
     assert added(both)["github-2"] == added(both)["bitbucket-2"] == 1
 
 
-# B8: revisions mean the same to the next owner, which adds each new one exactly once.
+# Revisions mean the same to the next owner, which adds each new one exactly once.
+# guarantee: no-lost-change
 def test_next_owner_goes_on_where_the_last_one_stopped(both, places):
     _, owner = both.masters
     before = added(both)

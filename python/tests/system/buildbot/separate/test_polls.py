@@ -105,7 +105,8 @@ def rewrite(repository, branch, base, *texts):
     return made[1:]
 
 
-# B8: the heir's clone lacks the commits in lastRev. It adds what the owner would have added.
+# The heir's clone lacks the commits in lastRev. It adds what the owner would have added.
+# guarantee: no-lost-change
 def test_force_push_before_a_hand_over(both, repository):
     owner, heir = both
     main = repository.commit(4)
@@ -133,7 +134,8 @@ def deliver(master, *changes):
     poll(master, "inbox")
 
 
-# B8: without an interrupted poll, a change is added as often as the poller reports it.
+# Without an interrupted poll, a change is added as often as the poller reports it.
+# guarantee: no-lost-change
 def test_marks_suppress_nothing_that_stock_adds(both):
     owner, heir = both
     change = {"revision": "again"}
@@ -146,7 +148,8 @@ def test_marks_suppress_nothing_that_stock_adds(both):
     assert heir.changes().count("again") == 1
 
 
-# B8: each mark of an interrupted poll suppresses one change, once.
+# Each mark of an interrupted poll suppresses one change, once.
+# guarantee: no-lost-change
 def test_marks_suppress_one_repetition_each(both):
     owner, heir = both
     # Buildbot alters the properties while it adds a change.
@@ -171,7 +174,8 @@ def test_marks_suppress_one_repetition_each(both):
     assert heir.changes().count("twice") == 2
 
 
-# S9: a master looks the object of its marks up again.
+# A master looks the object of its marks up again.
+# guarantee: safe-removal
 def test_marks_are_written_after_their_object_was_removed(both, cluster):
     owner, _ = both
     deliver(owner, {"revision": "before the removal"})
@@ -235,7 +239,8 @@ def test_hook_waits_for_an_owner(both, stored):
     wait_until(lambda: request() is None, "the request is not marked as served")
 
 
-# B4: a step reads and writes state while no node answers.
+# A step reads and writes state while no node answers.
+# guarantee: one-poller-per-source
 def test_build_uses_the_copies_without_the_cluster(both, stored):
     master, _ = both
 

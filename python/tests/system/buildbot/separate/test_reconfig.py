@@ -57,8 +57,9 @@ def test_comes_during_a_poll(cluster, site, repository):
         master.stop()
 
 
-# B4: when added by SIGHUP, the plug-in takes over running pollers and their progress. When removed,
+# When added by SIGHUP, the plug-in takes over running pollers and their progress. When removed,
 # it hands them back.
+# guarantee: one-poller-per-source
 def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
     without = git_source(repository, pollInterval=0.5)
     config = plugin(cluster, "hot") + without
@@ -113,7 +114,8 @@ def deaf():
         yield listener
 
 
-# B2: commands that only read the configuration do not connect.
+# Commands that only read the configuration do not connect.
+# guarantee: fork-and-signal-safety
 @pytest.mark.parametrize("command", ["checkconfig", "upgrade-master"])
 def test_connects_to_nothing(site, repository, deaf, command):
     port = deaf.getsockname()[1]
@@ -126,7 +128,8 @@ def test_connects_to_nothing(site, repository, deaf, command):
     shutil.rmtree(master.path)
 
 
-# G11: checkconfig reports a bad setting with its name and value.
+# Checkconfig reports a bad setting with its name and value.
+# guarantee: checked-input
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
@@ -145,7 +148,8 @@ def test_mistakes_are_told(arguments, told):
     assert told in str(raised.value)
 
 
-# B4: a change source that the cluster would refuse fails the check, wherever it is in the file.
+# A change source that the cluster would refuse fails the check, wherever it is in the file.
+# guarantee: one-poller-per-source
 @pytest.mark.parametrize(("size", "told"), [(1024, ""), (1025, "1,025 bytes; the limit is 1,024")])
 def test_names_of_change_sources_are_checked(size, told):
     sources = [GitPoller("/repository", name="n" * size)]
@@ -157,7 +161,8 @@ def test_names_of_change_sources_are_checked(size, told):
     assert bool(errors) == bool(told)
 
 
-# B1: an older Buildbot gets one error that names the versions.
+# An older Buildbot gets one error that names the versions.
+# guarantee: one-package
 def test_older_buildbot_is_told_what_is_served(monkeypatch):
     monkeypatch.setattr(buildbot, "version", "4.1.0")
     with pytest.raises(ConfigErrors) as raised:

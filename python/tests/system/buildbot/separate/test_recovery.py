@@ -1,4 +1,6 @@
-"""After two of three disks are lost, masters continue unchanged in the recovered cluster (N6)."""
+"""After two of three disks are lost, masters continue unchanged in the recovered cluster."""
+
+# guarantee: safe-restore
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Two masters with one name: the second is refused, and told who the first is (M3)."""
+"""Two masters with one name: the second is refused, and told who the first is."""
+
+# guarantee: one-lease-per-master
 
 from __future__ import annotations
 
@@ -11,7 +13,8 @@ from tests.support.scale import bound, lasting, scale
 LEASE = lasting(1.0)
 
 
-# M3: the first master is unaffected, and the second takes its place when it is gone.
+# The first master is unaffected, and the second takes its place when it is gone.
+# guarantee: one-lease-per-master
 def test_second_master_of_a_name_is_refused(cluster, site):
     config = holdfast(cluster, "rivals", lease=LEASE, master_name="the-one")
     config += IDLE_SOURCE

@@ -1,4 +1,6 @@
-"""A master survives a cluster that denies it access, says why, and recovers (A3, A4, B5)."""
+"""A master survives a cluster that denies it access, says why, and recovers."""
+
+# guarantee: starts-without-the-cluster
 
 from __future__ import annotations
 

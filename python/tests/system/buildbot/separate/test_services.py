@@ -1,4 +1,6 @@
-"""Services that do not poll keep their state in the cluster, whatever the start order (B4)."""
+"""Services that do not poll keep their state in the cluster, whatever the start order."""
+
+# guarantee: one-poller-per-source
 
 from __future__ import annotations
 
@@ -61,7 +63,8 @@ def test_counters_count_every_start(cluster, site, monkeypatch):
         monkeypatch.setenv("PYTHONHASHSEED", "2")
         master.start().wait_running()
         assert master.ask(FOUND) == [1] * 5
-        # Startup does not wait for the cluster (B5), and counts made meanwhile are not lost.
+        # Startup does not wait for the cluster, and counts made meanwhile are not lost.
+        # guarantee: starts-without-the-cluster
         master.stop()
         (master.path / CUT).touch()
         master.start().wait_running()

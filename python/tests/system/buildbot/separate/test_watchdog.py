@@ -1,4 +1,6 @@
-"""A busy master keeps its change sources, and an unresponsive one loses them (B7)."""
+"""A busy master keeps its change sources, and an unresponsive one loses them."""
+
+# guarantee: polling-fails-over
 
 from __future__ import annotations
 
@@ -40,7 +42,8 @@ def blocked(master):
         asked.join()
 
 
-# B7: the renewal thread keeps the lease alive while the reactor is busy for longer than the lease.
+# The renewal thread keeps the lease alive while the reactor is busy for longer than the lease.
+# guarantee: polling-fails-over
 def test_busy_reactor_keeps_its_sources(pair):
     owner, other = pair.owner()
     at = now()
@@ -49,7 +52,8 @@ def test_busy_reactor_keeps_its_sources(pair):
     assert other.polls_since(at) == []
 
 
-# B7: a hung master is replaced, and starts nothing when it wakes up.
+# A hung master is replaced, and starts nothing when it wakes up.
+# guarantee: polling-fails-over
 def test_dead_reactor_loses_its_sources(pair):
     owner, heir = pair.owner()
     owner.forget_log()
@@ -62,7 +66,8 @@ def test_dead_reactor_loses_its_sources(pair):
     assert owner.polls_since(taken) == []
 
 
-# B7: so is a master whose database does not answer. It returns when the database does.
+# So is a master whose database does not answer. It returns when the database does.
+# guarantee: polling-fails-over
 def test_hung_database_loses_its_sources(pair):
     for _ in range(2):
         owner, heir = pair.owner()

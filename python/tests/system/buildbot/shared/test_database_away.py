@@ -1,4 +1,6 @@
-"""D8: a master whose database goes away, and comes back whole, comes back older, or stays away."""
+"""A master whose database goes away, and comes back whole, comes back older, or stays away."""
+
+# guarantee: database-identity
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D4: an error of the database loses no change, and a skipped change can be scheduled again."""
+"""An error of the database loses no change, and a skipped change can be scheduled again."""
+
+# guarantee: changes-are-scheduled-once
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D4: two masters get a hook and a commit every second, through each trouble of their database."""
+"""Two masters get a hook and a commit every second, through each trouble of their database."""
+
+# guarantee: changes-are-scheduled-once
 
 from __future__ import annotations
 

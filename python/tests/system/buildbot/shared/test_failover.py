@@ -1,4 +1,6 @@
-"""D2 and D3: a master fails over completely, and its later writes are refused."""
+"""A master fails over completely, and its later writes are refused."""
+
+# guarantee: silent-masters-are-replaced, fenced-database-writes
 
 from __future__ import annotations
 
@@ -206,7 +208,8 @@ def test_frozen_beyond_the_grace_it_exits_and_its_result_replaces_nothing(farm):
     assert set(farm.owners()) == {heir.id}
 
 
-# L4; test_lock_faults.py has the same with three masters, at full scale and under faults.
+# test_lock_faults.py has the same with three masters, at full scale and under faults.
+# guarantee: lock-capacity
 def test_lock_counts_across_masters_and_outlives_a_reconfiguration(farm):
     (farm.path / "seconds").write_text("0")
     first, second = farm.hosts[:2]

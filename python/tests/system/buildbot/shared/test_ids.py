@@ -1,4 +1,6 @@
-"""D4: a sequence that was reset issues no id that a scheduler has seen."""
+"""A sequence that was reset issues no id that a scheduler has seen."""
+
+# guarantee: changes-are-scheduled-once
 
 from __future__ import annotations
 

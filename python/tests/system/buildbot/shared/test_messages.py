@@ -1,4 +1,6 @@
-"""D4, D5 and D7 on a web master and two engines. Only the web master has the reporter."""
+"""Messages between a web master and two engines. Only the web master has the reporter."""
+
+# guarantee: lost-messages-only-delay, builds-are-reported-once
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D1: a site with another message queue adds the plug-in, changes settings, and removes it."""
+"""A site with another message queue adds the plug-in, changes settings, and removes it."""
+
+# guarantee: unchanged-schema
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D6: nothing is lost while the cluster or the database is down."""
+"""Nothing is lost while the cluster or the database is down."""
+
+# guarantee: builds-outlast-the-cluster
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""D12: a resumed build equals an undisturbed one. In doubt it starts over, and says why.
+"""A resumed build equals an undisturbed one. In doubt it starts over, and says why.
 
 One kill interrupts a build of each case. The master has no standby, and returns.
 """
+
+# guarantee: resumed-builds-match
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D4: each change reaches each scheduler once. One master, which the tests kill and start again."""
+"""Each change reaches each scheduler once. One master, which the tests kill and start again."""
+
+# guarantee: changes-are-scheduled-once
 
 from __future__ import annotations
 

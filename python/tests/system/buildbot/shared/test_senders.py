@@ -1,4 +1,6 @@
-"""D8: a batch of messages counts only if its sender beats in the receiver's database."""
+"""A batch of messages counts only if its sender beats in the receiver's database."""
+
+# guarantee: database-identity
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D8: two sites on copies of one database, with the same settings, do not steer each other."""
+"""Two sites on copies of one database, with the same settings, do not steer each other."""
+
+# guarantee: database-identity
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A site that is set up by the commands of its page, for the proofs and for scripts/demo-site.
+"""A site that is set up by the commands of its page, for the tests and for scripts/demo-site.
 
 The machine ``old`` has the stock master from before the move, and keeps the workers.
 """

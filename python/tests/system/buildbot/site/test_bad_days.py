@@ -1,4 +1,6 @@
-"""D18: neither a step that blocks its master nor files that cannot start halt a site."""
+"""Neither a step that blocks its master nor files that cannot start halt a site."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

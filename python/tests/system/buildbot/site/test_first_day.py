@@ -1,4 +1,6 @@
-"""D17: a grown master moves in few commands, and each can be repeated. The tests share the site."""
+"""A grown master moves in few commands, and each can be repeated. The tests share the site."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D17: each failure that users do not see fails ``check``, and fires its alert in Prometheus."""
+"""Each failure that users do not see fails ``check``, and fires its alert in Prometheus."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

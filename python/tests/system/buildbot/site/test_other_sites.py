@@ -1,4 +1,6 @@
-"""D17 for sites that differ from the page's example. Each test has its own machines."""
+"""Sites that differ from the page's example. Each test has its own machines."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""B9 with real Patroni, on the secured cluster of the site's files. The tests share a database."""
+"""Real Patroni on the secured cluster of the site's files. The tests share a database."""
+
+# guarantee: patroni-store-contract
 
 from __future__ import annotations
 

@@ -82,7 +82,8 @@ def masters_of(proxy, requests):
 
 
 def test_hooks_and_logins_reach_one_master_and_prefer_the_open_port_for_workers(tmp_path):
-    """D15. No master says that it is the sole one, as in a drain."""
+    """No master says that it is the sole one, as in a drain."""
+    # guarantee: site-policy-is-kept
     with contextlib.ExitStack() as owned, contextlib.ExitStack() as pages_of_b:
         proxy, a, b = new_proxy(owned, tmp_path)
         owned.enter_context(serving(a, Page))
@@ -101,7 +102,8 @@ def test_hooks_and_logins_reach_one_master_and_prefer_the_open_port_for_workers(
 
 @pytest.mark.parametrize("text", [SHIPPED, without_standby()], ids=["standby", "active masters"])
 def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path, text):
-    """D13: HAProxy 3.0 freezes a call to a lost machine when it marks that machine down."""
+    """HAProxy 3.0 freezes a call to a lost machine when it marks that machine down."""
+    # guarantee: site-survives-a-machine
 
     def greetings():
         found = set()
@@ -126,13 +128,15 @@ def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path, text):
 @pytest.mark.full
 @pytest.mark.parametrize("lost", ["master", "worker"])
 def test_connection_to_a_lost_machine_ends_without_any_check(tmp_path, lost):
-    """D13: after a reload, the old process checks nothing."""
+    """After a reload, the old process checks nothing."""
+    # guarantee: site-survives-a-machine
     in_own_network(lose, lost, str(tmp_path))
 
 
 @pytest.mark.full
 def test_answer_reaches_a_worker_after_the_address_has_left_the_proxy(tmp_path):
-    """D17: the worker's acknowledgement then gets a reset from the next owner of the address."""
+    """The worker's acknowledgement then gets a reset from the next owner of the address."""
+    # guarantee: site-stays-redundant
     in_own_network(answer_late, str(tmp_path))
 
 

@@ -1,4 +1,6 @@
-"""D17: a failed backup destroys no earlier one, and one backup brings a lost site back."""
+"""A failed backup destroys no earlier one, and one backup brings a lost site back."""
+
+# guarantee: site-stays-redundant
 
 from __future__ import annotations
 

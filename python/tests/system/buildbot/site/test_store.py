@@ -1,4 +1,6 @@
-"""B9: the calls of Patroni's store mean what they mean in its other stores."""
+"""The calls of Patroni's store mean what they mean in its other stores."""
+
+# guarantee: patroni-store-contract
 
 from __future__ import annotations
 
@@ -132,7 +134,7 @@ def abandon(store, write):
     return lambda: attempts[0](timeout=HANG)
 
 
-# G13
+# guarantee: no-late-write
 @pytest.mark.parametrize("is_late", [True, False])
 @pytest.mark.parametrize("write", [lambda k: k.put("status", "old"), lambda k: k.delete("status")])
 def test_abandoned_write_follows_no_later_one(member, write, is_late):

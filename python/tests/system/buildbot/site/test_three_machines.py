@@ -1,4 +1,6 @@
-"""D13, D17: an aged site survives the loss of any machine. The tests share it."""
+"""An aged site survives the loss of any machine. The tests share it."""
+
+# guarantee: site-survives-a-machine, site-stays-redundant
 
 from __future__ import annotations
 
@@ -37,7 +39,8 @@ def rig(machines):
 
 
 def age(rig):
-    """D17: the maintenance of some months."""
+    """The maintenance of some months."""
+    # guarantee: site-stays-redundant
     for machine in rig.machines:
         # The machines have no other packages' files, so only their scripts for an upgrade run.
         machine.run("dpkg-reconfigure -f noninteractive haproxy keepalived postgresql-common")

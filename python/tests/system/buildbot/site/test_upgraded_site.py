@@ -1,4 +1,6 @@
-"""D13, D18 on a site that 0.5.0 set up, after one ``up`` on each machine. The tests share it."""
+"""A site that 0.5.0 set up, after one ``up`` on each machine. The tests share it."""
+
+# guarantee: site-survives-a-machine, deploys-report-their-outcome
 
 from __future__ import annotations
 

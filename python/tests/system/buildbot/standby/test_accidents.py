@@ -1,4 +1,6 @@
-"""D9, D10: accidents that would leave no master active, or a build without an end."""
+"""Accidents that would leave no master active, or a build without an end."""
+
+# guarantee: one-active-master, fast-standby-takeover
 
 from __future__ import annotations
 

@@ -54,7 +54,8 @@ def rig(site, server, cluster, tmp_path_factory):
 
 
 def test_worker_that_a_held_retry_leaves_free_goes_to_no_request_that_the_site_keeps_off(rig):
-    """D15: Buildbot hands a refused worker to the next request, without asking ``nextWorker``."""
+    """Buildbot hands a refused worker to the next request, without asking ``nextWorker``."""
+    # guarantee: site-policy-is-kept
     old, heir = rig.pair()
     rig.wait_workers(old, ["apart"])
     with rig.building("mixed", "release"):
@@ -73,7 +74,8 @@ def test_worker_that_a_held_retry_leaves_free_goes_to_no_request_that_the_site_k
 
 
 def test_standby_that_hears_of_a_cancel_late_stops_no_build(rig):
-    """D15: a second stop would kill the step with ``alwaysRun``."""
+    """A second stop would kill the step with ``alwaysRun``."""
+    # guarantee: site-policy-is-kept
     active, standby = rig.pair()
     assert standby.ask(HEAR_LATE) is None
     with rig.holding("tidy"), rig.building("tidy", "unwanted"):
@@ -89,7 +91,8 @@ def test_standby_that_hears_of_a_cancel_late_stops_no_build(rig):
 
 
 def test_retry_waits_for_a_command_that_has_time_to_stop(rig):
-    """D10: the command ignores SIGTERM, so it lives for its ``sigtermTime`` after the kill."""
+    """The command ignores SIGTERM, so it lives for its ``sigtermTime`` after the kill."""
+    # guarantee: fast-standby-takeover
     old, heir = rig.pair()
     rig.wait_workers(old, ["apart"])
     with rig.building("deaf", "deaf"):
@@ -100,7 +103,8 @@ def test_retry_waits_for_a_command_that_has_time_to_stop(rig):
 
 
 def test_drain_takes_only_the_children_that_its_builds_wait_for(rig):
-    """D11: both cousins need the draining master's worker, and it waits for the keeper's lock."""
+    """Both cousins need the draining master's worker, and it waits for the keeper's lock."""
+    # guarantee: lossless-clean-stop
     old, heir = rig.pair()
     with rig.building("mother", "twins"):
         with rig.building("late", "late"):
@@ -118,7 +122,8 @@ def test_drain_takes_only_the_children_that_its_builds_wait_for(rig):
 
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_next_build_that_never_answers_is_shown_and_holds_no_stop_up(rig, is_clean):
-    """D11: the role moves, and a late answer starts nothing."""
+    """The role moves, and a late answer starts nothing."""
+    # guarantee: lossless-clean-stop
     old, heir = rig.pair()
     revision, mute = f"mute-{is_clean}", old.path / "mute"
     assert old.ask(WARN_EARLY) is None

@@ -1,4 +1,6 @@
-"""D11: ``buildbot stop --clean`` hands the role over at once, and finishes the builds."""
+"""``buildbot stop --clean`` hands the role over at once, and finishes the builds."""
+
+# guarantee: lossless-clean-stop
 
 from __future__ import annotations
 

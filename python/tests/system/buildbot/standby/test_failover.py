@@ -1,4 +1,6 @@
-"""D9, D10: when the role moves, when it stays, and what the heir waits for."""
+"""When the role moves, when it stays, and what the heir waits for."""
+
+# guarantee: one-active-master, fast-standby-takeover
 
 from __future__ import annotations
 

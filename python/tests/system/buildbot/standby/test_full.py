@@ -1,4 +1,6 @@
-"""G9: a site fails over although its cluster refuses new data."""
+"""A site fails over although its cluster refuses new data."""
+
+# guarantee: bounded-resources
 
 from __future__ import annotations
 

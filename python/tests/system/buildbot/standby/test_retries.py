@@ -1,4 +1,6 @@
-"""D12 behind the proxy: the heir resumes builds, and cancels the children of their first try."""
+"""Behind the proxy, the heir resumes builds, and cancels the children of their first try."""
+
+# guarantee: resumed-builds-match
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D11: a pair with the plug-in of release 0.4.0 is upgraded by drains, under hooks."""
+"""A pair with the plug-in of release 0.4.0 is upgraded by drains, under hooks."""
+
+# guarantee: lossless-clean-stop
 
 from __future__ import annotations
 

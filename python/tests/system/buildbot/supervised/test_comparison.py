@@ -1,4 +1,6 @@
-"""D15, D16: under the supervisor, each request ends as on stock Buildbot."""
+"""Under the supervisor, each request ends as on stock Buildbot."""
+
+# guarantee: site-policy-is-kept, drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""D18: what deploys and administrators do to a running site.
+"""What deploys and administrators do to a running site.
 
 The tests of this file build on each other. ``quick/buildbot/supervisor`` has the decisions.
 """
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

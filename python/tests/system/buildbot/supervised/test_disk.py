@@ -1,4 +1,6 @@
-"""D16: a disk that is nearly full costs only the node, and a full one loses no accepted change."""
+"""A disk that is nearly full costs only the node, and a full one loses no accepted change."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""D16: kills, freezes and restarts under a hook a second, and a site whose node fails."""
+"""Kills, freezes and restarts under a hook a second, and a site whose node fails."""
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""D16: from stock Buildbot to the supervisor, through deployments, and back.
+"""From stock Buildbot to the supervisor, through deployments, and back.
 
 The tests of this file build on each other.
 """
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""D16: each mishap gives a clear message or heals, leaves no process, and loses no change.
+"""Each mishap gives a clear message or heals, leaves no process, and loses no change.
 
 The tests of this file build on each other.
 """
+
+# guarantee: drop-in-supervisor
 
 from __future__ import annotations
 

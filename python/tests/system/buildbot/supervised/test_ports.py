@@ -1,7 +1,9 @@
-"""D15, D16: the supervisor listens where stock Buildbot does, and only the active master accepts.
+"""The supervisor listens where stock Buildbot does, and only the active master accepts.
 
 The tests of this file build on each other.
 """
+
+# guarantee: site-policy-is-kept, drop-in-supervisor
 
 from __future__ import annotations
 

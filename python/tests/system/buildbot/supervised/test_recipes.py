@@ -1,4 +1,6 @@
-"""D18: the guide's recipes, as written. Namespaces stand in for Docker, a parser for systemd."""
+"""The guide's recipes, as written. Namespaces stand in for Docker, a parser for systemd."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 

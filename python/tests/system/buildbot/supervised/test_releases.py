@@ -1,4 +1,6 @@
-"""D11, D19: releases that rename things, or meet a silent instance. ``rules`` has the decisions."""
+"""Releases that rename things, or meet a silent instance. ``rules`` has the decisions."""
+
+# guarantee: lossless-clean-stop, custom-code-runs-unchanged
 
 from __future__ import annotations
 

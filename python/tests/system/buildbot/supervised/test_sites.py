@@ -1,4 +1,6 @@
-"""D15, D16: a site's users see the same on stock Buildbot and under the supervisor."""
+"""A site's users see the same on stock Buildbot and under the supervisor."""
+
+# guarantee: site-policy-is-kept, drop-in-supervisor
 
 from __future__ import annotations
 

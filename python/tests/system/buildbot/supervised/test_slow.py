@@ -1,4 +1,6 @@
-"""D18: real masters that are slow, that hang, or whose clock is set. Each case takes its time."""
+"""Real masters that are slow, that hang, or whose clock is set. Each case takes its time."""
+
+# guarantee: deploys-report-their-outcome
 
 from __future__ import annotations
 
