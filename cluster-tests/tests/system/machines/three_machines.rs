@@ -1,14 +1,15 @@
-//! Checks that the commands and the unit file in docs/start/three-machines.md create a working cluster, and the
-//! README's short form of them too.
+//! Checks that the commands in docs/start/three-machines.md create a working cluster, and that those in
+//! docs/operating/nodes.md change its members.
 // guarantee: one-cluster-per-seed
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
 
 use super::shell::{healthy, host, on_all, run, says, settle_in};
-use crate::support::docs::blocks_of;
+use crate::support::docs::{blocks_of, read};
 
 const PAGE: &str = "docs/start/three-machines.md";
+const NODES: &str = "docs/operating/nodes.md";
 /// The admin's credential file on each machine.
 pub(super) const ADMIN: &str = "/etc/holdfast/admin.credential";
 
@@ -17,17 +18,17 @@ fn a_seed_makes_a_cluster_and_machines_are_replaced_and_added() -> anyhow::Resul
     machines::test(4, async |site| {
         install(site).await?;
         let (first, third) = (site.machine(1), site.machine(3));
-        let start = blocks_of(PAGE, "Set-up", "sh")?.remove(1);
-        run(first, &as_admin("Clients")?)?;
+        let start = blocks_of(PAGE, "Setup", "sh")?.remove(1);
+        run(first, &as_admin(PAGE, "Clients")?)?;
         let status = "holdfast status --credential ci.credential";
 
-        let replace = as_admin("Replacing a machine")?.replace("n3", &node_on(third)?);
+        let replace = as_admin(NODES, "Replacing a machine")?.replace("n3", &node_on(third)?);
         run(third, "systemctl stop holdfast; rm -r /var/lib/holdfast/*")?;
         says(first, &replace, "now joins as ci-3:7480").await?;
         run(third, &start)?;
         healthy(first, status).await?;
 
-        run(first, &as_admin("Adding a machine")?)?;
+        run(first, &as_admin(NODES, "Adding a machine")?)?;
         run(site.machine(4), &start.replace(']', r#", "ci-4:7480"]"#))?;
         says(first, status, "4 of 4 voters").await
     })
@@ -60,10 +61,10 @@ fn commands_on_a_server_find_its_settings_and_its_credential() -> anyhow::Result
 }
 
 #[test]
-fn the_three_commands_of_the_readme_make_a_cluster() -> anyhow::Result<()> {
+fn three_commands_make_a_cluster_without_systemd() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         settle_in(site)?;
-        let block = blocks_of("README.md", "On three machines", "console")?.concat();
+        let block = blocks_of(PAGE, "Without systemd", "console")?.concat();
         let commands: Vec<_> = block.lines().filter_map(|line| line.split_once("$ ")).collect();
         let [("ci-1", seed), ("each", serve), ("ci-1", init)] = commands[..] else {
             bail!("{block}")
@@ -75,10 +76,10 @@ fn the_three_commands_of_the_readme_make_a_cluster() -> anyhow::Result<()> {
     })
 }
 
-/// Follows the page's set-up on the first three machines. Further machines get only the unit and the seed.
+/// Follows the page's setup on the first three machines. Further machines get only the unit and the seed.
 pub(super) async fn install(site: &Site) -> anyhow::Result<()> {
     add_units(site)?;
-    let blocks = blocks_of(PAGE, "Set-up", "sh")?;
+    let blocks = blocks_of(PAGE, "Setup", "sh")?;
     let [seed, start, init] = &blocks[..] else { bail!("{blocks:?}") };
     share_seed(site, seed)?;
     (1..=3).try_for_each(|number| run(site.machine(number), start))?;
@@ -89,9 +90,9 @@ pub(super) async fn install(site: &Site) -> anyhow::Result<()> {
 /// Gives each machine its address, the user and the unit file.
 pub(super) fn add_units(site: &Site) -> anyhow::Result<()> {
     settle_in(site)?;
-    on_all(site, &blocks_of(PAGE, "As a service", "sh")?.concat())?;
-    let unit = blocks_of(PAGE, "As a service", "ini")?.concat();
-    on_all(site, &format!("cat >/etc/systemd/system/holdfast.service <<'END'\n{unit}END"))
+    let unit = read("packaging/debian/holdfast.service")?;
+    on_all(site, &format!("cat >holdfast.service <<'END'\n{unit}END"))?;
+    on_all(site, &blocks_of(PAGE, "As a service", "sh")?.concat())
 }
 
 /// Returns the id of a machine's node, such as `n2`. With a seed, ids depend on the order of joining.
@@ -110,7 +111,7 @@ fn share_seed(site: &Site, command: &str) -> anyhow::Result<()> {
     on_all(site, &format!("base64 -d <<END | tar -xz\n{}END", packed.text))
 }
 
-/// Returns the commands under a heading, with the variable that the set-up has exported.
-fn as_admin(heading: &str) -> anyhow::Result<String> {
-    Ok(format!("export HOLDFAST_CREDENTIAL={ADMIN}\n{}", blocks_of(PAGE, heading, "sh")?.concat()))
+/// Returns the commands under a heading, with the variable that the setup has exported.
+fn as_admin(page: &str, heading: &str) -> anyhow::Result<String> {
+    Ok(format!("export HOLDFAST_CREDENTIAL={ADMIN}\n{}", blocks_of(page, heading, "sh")?.concat()))
 }

@@ -40,8 +40,8 @@ fn refused(
 fn ends_with(ended: &Ended, code: &str, says: &str) -> anyhow::Result<()> {
     let is_it = ended.stderr.contains(&format!("error[{code}]: ")) && ended.stderr.contains(says);
     ensure!(is_it, "not {code} with {says:?}: {ended:?}");
-    let page = include_str!("../../../../docs/start/three-machines.md");
-    let mut lines = page.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    let unit = include_str!("../../../../packaging/debian/holdfast.service");
+    let mut lines = unit.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let mut finals = lines.next().context("the unit restarts after every refusal")?.split(' ');
     let is_final = finals.any(|exit| exit.parse().ok() == ended.code);
     // The exit code must prevent a restart by systemd. `already-a-member` is exempt, because units never pass `--form`.

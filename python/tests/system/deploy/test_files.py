@@ -1,4 +1,4 @@
-"""The dashboard queries metrics that nodes export, and the package has the manual's unit file."""
+"""The dashboard queries metrics that nodes export."""
 
 from __future__ import annotations
 
@@ -43,13 +43,3 @@ def test_dashboard_names_exported_metrics_of_one_cluster(cluster: Cluster) -> No
         assert selected, query
         assert set(selected) <= exported | {"up"}, query
         assert re.findall(r"\b(?:holdfast\w*|up)\b", query) == selected, "a metric lacks its job"
-
-
-def test_packaged_unit_is_that_of_the_manual() -> None:
-    def settings(unit: str) -> list[str]:
-        own = ("#", "Documentation=", "ExecStart=")
-        return [line for line in unit.splitlines() if not line.startswith(own)]
-
-    manual = (ROOT / "docs/start/three-machines.md").read_text()
-    shown = manual.partition("```ini\n")[2].partition("```")[0]
-    assert settings((ROOT / "packaging/debian/holdfast.service").read_text()) == settings(shown)
