@@ -23,3 +23,10 @@ pub(crate) fn blocks_of(path: &str, heading: &str, language: &str) -> anyhow::Re
     ensure!(!blocks.is_empty(), "no block of {language} under {heading}");
     Ok(blocks)
 }
+
+/// Whether `text` matches `pattern`, in which `…` is a wildcard for any text.
+pub(crate) fn fits(text: &str, pattern: &str) -> bool {
+    let Some((first, pattern)) = pattern.split_once('…') else { return text == pattern };
+    let Some(text) = text.strip_prefix(first) else { return false };
+    pattern.is_empty() || text.char_indices().any(|(at, _)| fits(&text[at..], pattern))
+}

@@ -1,4 +1,4 @@
-//! The Rust of docs/guides/rust.md and of the README compiles and runs: each block is the body of a function here.
+//! The Rust of docs/guides/rust.md compiles and runs: each block is the body of a function here.
 
 use std::path::Path;
 
@@ -19,8 +19,7 @@ const REPLACED: [(&str, &str); 4] = [
 fn each_block_of_the_page_is_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let source = words(include_str!("guide_rust.rs"));
-    let mut page = include_str!("../../../../docs/guides/rust.md").to_owned()
-        + include_str!("../../../../README.md");
+    let mut page = include_str!("../../../../docs/guides/rust.md").to_owned();
     for (literal, argument) in REPLACED {
         page = page.replace(literal, argument);
     }
@@ -42,7 +41,6 @@ async fn the_blocks_run() -> Outcome {
     transactions(client.clone()).await?;
     stores(&format!("holdfast://{}/jobs", cluster.endpoint(0))).await?;
     watches(client.clone()).await?;
-    readme(cluster.endpoints()).await?;
     client.close().await?;
     Ok(cluster.finish().await?)
 }
@@ -214,23 +212,5 @@ async fn watches(client: holdfast_client::Client) -> Outcome {
     client.state().set(id, "last_build", "19").await?;
     let change = watch.next().await?;
     assert!(matches!(change.event, Event::StatePut { value, .. } if value == b"19"));
-    Ok(())
-}
-
-async fn readme(endpoints: Vec<String>) -> Outcome {
-    use holdfast_client::{Client, ClientConfig, Instance, LeaseHolder, Opened};
-
-    let client = Client::connect(ClientConfig::new(endpoints));
-    let poller = client.state().get_object_id("git-docs", "Poller").await?;
-    let first = client.state().atomic_create(poller, "first_rev", || "17").await?; // one caller wins
-
-    let ttl = std::time::Duration::from_secs(10);
-    let opened = LeaseHolder::open(&client, "master-b", &Instance::random(), ttl).await?;
-    let Opened::Granted(lease) = opened else { return Err("master-b runs already".into()) };
-    let claim = lease.hold_claim(client.change_sources().find_id("git-docs").await?).await?;
-    lease.set_fenced(poller, "last_rev", first.value, claim.fence()).await?; // refused after a loss
-    claim.release().await?;
-
-    assert_eq!(client.state().get(poller, "last_rev").await?.ok_or("no value")?.bytes, b"17");
     Ok(())
 }

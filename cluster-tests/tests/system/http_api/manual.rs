@@ -77,18 +77,11 @@ fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
         let last = printed.lines().last().unwrap_or_default();
         // On a busy machine the health verdict may briefly be something other than "healthy".
         let expected = expected.replace("\"healthy\"", "…");
-        ensure!(fits(last, &expected), "printed {printed}, not {expected}");
+        ensure!(docs::fits(last, &expected), "printed {printed}, not {expected}");
     }
     let fetched = std::fs::read_to_string(cluster.dir().join("openapi.json"))?;
     ensure!(fetched == docs::read("docs/openapi.json")?, "the node serves another OpenAPI file");
     Ok(())
-}
-
-/// Whether `text` matches `pattern`, in which `…` is a wildcard for any text.
-fn fits(text: &str, pattern: &str) -> bool {
-    let Some((first, pattern)) = pattern.split_once('…') else { return text == pattern };
-    let Some(text) = text.strip_prefix(first) else { return false };
-    text.char_indices().any(|(at, _)| fits(&text[at..], pattern))
 }
 
 /// A running `with-lock` script from docs/guides/http.md. Dropping this value ends the script.

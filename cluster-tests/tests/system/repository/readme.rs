@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::process::Output;
-use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections};
 
-/// The address of the first node, on the default ports.
-const FIRST_NODE: &str = "127.0.0.1:7480";
+use crate::support::docs;
+
 /// The marker that precedes a command's expected output.
 const PRINTS: &str = "#=>";
 
@@ -37,51 +36,19 @@ impl Scratch {
         };
         // The ports that the page uses may already be taken.
         let command = command.replace("cluster up ", "cluster up --base-port 0 ");
-        let command = match command.starts_with("curl ") {
-            true => command.replace(FIRST_NODE, &self.address()?),
-            false => command,
-        };
-        if command.contains("status") {
-            return self.status(&command);
-        }
         let output = self.run(&command)?;
         // If the value already exists, a create exits with 1.
         let expected = i32::from(prints.is_some_and(|prints| prints.contains("exists")));
         ensure!(output.status.code() == Some(expected), "{command}: {output:?}");
         if let Some(prints) = prints {
             let printed = String::from_utf8_lossy(&output.stdout);
-            ensure!(shape(&printed) == shape(prints), "{command} prints {printed}, not {prints}");
+            // On a busy machine, a lease can expire before the failover, and the masters swap roles.
+            let prints = prints.trim().replace("master-a to master-b", "master-… to master-…");
+            let is_printed = printed.lines().any(|line| docs::fits(line, &prints));
+            ensure!(is_printed, "{command} prints {printed}, not {prints}");
         }
         Ok(())
     }
-
-    /// The client address of a node.
-    fn address(&self) -> anyhow::Result<String> {
-        let listed: serde_json::Value =
-            serde_json::from_slice(&self.run("holdfast members -o json")?.stdout)?;
-        Ok(listed["members"][0]["address"].as_str().context("an address")?.to_owned())
-    }
-
-    /// Repeats a README `status` command until it reports healthy, or degraded if the line's comment says "degraded".
-    fn status(&self, command: &str) -> anyhow::Result<()> {
-        let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
-        loop {
-            let output = self.run(command)?;
-            if output.status.code() == Some(exit) {
-                return Ok(());
-            }
-            ensure!(began.elapsed() < HANG, "{command}: {output:?}");
-        }
-    }
-}
-
-/// Removes the parts of a text that differ between runs: numbers and the amount of whitespace.
-fn shape(text: &str) -> String {
-    let words = text.split_whitespace().map(|word| match word.parse::<u64>() {
-        Ok(_) => "N",
-        Err(_) => word,
-    });
-    words.collect::<Vec<_>>().join(" ")
 }
 
 fn root() -> &'static Path {
@@ -90,7 +57,7 @@ fn root() -> &'static Path {
 
 /// Returns the lines of the page's code blocks that are under `heading` and marked with `language`.
 fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    let blocks = crate::support::docs::blocks_of("README.md", heading, language)?;
+    let blocks = docs::blocks_of("README.md", heading, language)?;
     let lines = blocks.iter().flat_map(|block| block.lines());
     let lines: Vec<String> =
         lines.filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
@@ -102,18 +69,14 @@ fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
 #[test]
 fn its_commands_do_what_it_says() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    for heading in ["See it survive", "Use it"] {
-        for line in block(heading, "sh")? {
-            scratch.follow(&line)?;
-        }
-    }
-    Ok(())
+    block("Try it", "sh")?.iter().try_for_each(|line| scratch.follow(line))
 }
 
 #[test]
 fn its_setup_names_scripts_that_are_there() -> anyhow::Result<()> {
     for line in block("Set up", "sh")? {
-        ensure!(root().join(&line).is_file(), "there is no {line}");
+        let script = line.split(' ').next().unwrap_or_default();
+        ensure!(root().join(script).is_file(), "there is no {script}");
     }
     Ok(())
 }

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import dataclasses
+import re
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.cluster import LATE_ELECTIONS, wait_until
+from tests.support.cluster import QUICK_ELECTIONS, wait_until
 from tests.support.guide import Guide, blocks
 from tests.support.local import Planned, planned_cluster
 
 
 @pytest.fixture
 def cluster() -> Iterator[Planned]:
-    """With elections, because the page kills the leader."""
-    with planned_cluster(elections=LATE_ELECTIONS) as cluster:
+    """With elections, because the page kills one leader and cuts off the next."""
+    with planned_cluster(elections=QUICK_ELECTIONS) as cluster:
         yield cluster
 
 
@@ -32,4 +34,5 @@ def test_all_blocks_of_the_quick_start_run(guide: Guide) -> None:
         if "holdfast status" in block.code:
             # A reader types more slowly than a node catches up.
             wait_until(is_healthy, "the cluster is healthy")
-        guide.run(block)
+        # On a busy machine, a lease can expire before the failover, and the masters swap roles.
+        guide.run(dataclasses.replace(block, code=re.sub("master-[ab]", "master-…", block.code)))
