@@ -1,6 +1,7 @@
 //! `holdfast init`: asks nodes that were started with a seed file to form their cluster. Retries until the timeout.
 //!
-//! The caller may not reach every node, so the node that gets the request coordinates the other nodes (decision 26).
+//! The caller may not reach every node, so the node that gets the request coordinates the other nodes.
+//! For the reasons, see `docs/internals/design.md#bootstrap`.
 
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,8 @@
 //! The new node gets the state as if it had installed a snapshot: its log is purged up to that state. The node's
 //! addresses are not known yet, so the node records them at its first start, like a node that has moved.
 //!
-//! New revisions, ids and fences count up from the current Unix time in microseconds (decision 21).
+//! New revisions, ids and fences count up from the current Unix time in microseconds.
+//! For the reasons, see `docs/internals/design.md#counters-after-a-restore`.
 //!
 //! Invariant: IDENTITY is written last. So if a crash leaves the directory unfinished, no node starts in it.
 

@@ -1,4 +1,5 @@
-//! This node's key, certificate and TLS settings (decision 22).
+//! This node's key, certificate and TLS settings.
+//! For the reasons, see `docs/internals/design.md#keys-and-certificates`.
 //!
 //! Nodes identify each other by the fingerprints of their keys. Clients verify nodes with the cluster's CA, which is in
 //! the replicated state. Each node signs its own certificate with that CA.

@@ -126,7 +126,8 @@ pub(super) fn begin(
     Ok(dir.set_founded()?)
 }
 
-/// Builds the initial state. Its revisions and ids start at the current Unix time in microseconds (decision 21).
+/// Builds the initial state. Its revisions and ids start at the current Unix time in microseconds.
+/// For the reasons, see `docs/internals/design.md#counters-after-a-restore`.
 fn first_state(seed: Seed, members: &[u8]) -> io::Result<State> {
     let (Seed { authority, secret, admin, names, .. }, wall_ms) = (seed, runtime::wall_ms());
     let floor = wall_ms.saturating_mul(1000);

@@ -1,4 +1,5 @@
-//! Withholds what the leases of an earlier cluster held, in the first state of its successor (decision 28).
+//! Withholds what the leases of an earlier cluster held, in the first state of its successor.
+//! For the reasons, see `docs/internals/design.md#placeholder-leases`.
 //!
 //! An old holder believes in its lease until the ttl has passed, and may have renewed after the state was saved. So
 //! *placeholders* take its place: new leases that nobody renews. Apply treats them like any other lease.

@@ -1,4 +1,5 @@
-//! Records the decision that nodes on copied data directories continue as a new cluster, a *fork* (decision 25).
+//! Records the decision that nodes on copied data directories continue as a new cluster, a *fork*.
+//! For the reasons, see `docs/internals/design.md#forks`.
 //!
 //! The decision is encoded as one line of text, both in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX
 //! ID/TICKET/ENDPOINT…`.

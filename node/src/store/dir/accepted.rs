@@ -1,4 +1,5 @@
-//! The file INIT. In it, a new node with a seed file records which node it has accepted as founder (decision 26).
+//! The file INIT. In it, a new node with a seed file records which node it has accepted as founder.
+//! For the reasons, see `docs/internals/design.md#bootstrap`.
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};

@@ -1,4 +1,5 @@
-//! Decides when voters that run on copies of their data directories continue as a new cluster (decision 25).
+//! Decides when voters that run on copies of their data directories continue as a new cluster.
+//! For the reasons, see `docs/internals/design.md#forks`.
 //!
 //! A voter is *unmoved* unless it runs on a copy that is still unconfirmed. If the unmoved voters cannot elect a
 //! leader, no node can confirm that the copies are safe. The voter with the most up-to-date log then waits until all

@@ -1,4 +1,5 @@
-//! Placeholders for the lock holders of an earlier cluster (decision 28).
+//! Placeholders for the lock holders of an earlier cluster.
+//! For the reasons, see `docs/internals/design.md#placeholder-leases`.
 //!
 //! A placeholder is an ordinary holder. The old holder does not know its lease or its token, so nobody renews it.
 //!

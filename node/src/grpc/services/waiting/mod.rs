@@ -1,7 +1,8 @@
 //! Serves the client port of a node that has a seed file but no cluster yet. The node takes part in an init, which
 //! forms the cluster, and tells all other callers why it is waiting.
 //!
-//! `init` runs the steps of an init, and `step` executes one step on this node (decision 26).
+//! `init` runs the steps of an init, and `step` executes one step on this node.
+//! For the reasons, see `docs/internals/design.md#bootstrap`.
 
 mod init;
 mod step;
