@@ -1,4 +1,4 @@
-"""The parts of the plug-in import each other only in the order of ARCHITECTURE.md."""
+"""The plugin's parts import each other only in the order of docs/internals/buildbot.md."""
 
 from __future__ import annotations
 
