@@ -47,9 +47,9 @@ impl Site {
             },
             Warning {
                 check: "configuration-differs",
-                what: "the configuration differs from the active master's on".to_owned(),
+                what: "the configurations differ between the active master and".to_owned(),
                 names: self.differing.clone(),
-                help: "unless this is an upgrade, give all masters the same master.cfg, and reconfigure them",
+                help: "either side may be out of date: give all masters the same files and packages, and reconfigure them. If they have those already, start them with PYTHONHASHSEED=0",
             },
             Warning {
                 check: "competing-master",
