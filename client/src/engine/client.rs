@@ -45,6 +45,9 @@ const WARNED_MAX: usize = 256;
 /// older than the cancelled one. The same holds after [`Error::OutcomeUnknown`]. Renewals do not wait, and so do not
 /// count as later writes. A new session begins after [`Client::close`], after half of [`ClientConfig::session_idle`]
 /// without a write, and after a commit of variables that was cancelled or is uncertain.
+///
+/// The wait skips a write whose future was not polled for 2 s. That write is no longer retried, so its outcome may be
+/// unknown.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,

@@ -17,7 +17,7 @@ import pytest
 from tests.support.outcomes import append
 from tests.support.scale import is_full, is_timed
 
-_PROOF = "only scripts/dev/full-size runs it"
+_FULL_SIZE_ONLY = "only scripts/dev/full-size runs it"
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -64,7 +64,7 @@ class _Results:
 def _why_left_out(item: pytest.Item, plan: dict[str, str]) -> str:
     for marker, is_wanted in (("timed", is_timed), ("full", is_full)):
         if item.get_closest_marker(marker) and not (is_wanted() or item.config.option.markexpr):
-            return _PROOF
+            return _FULL_SIZE_ONLY
     matching = filter(f"python {item.nodeid}".startswith, plan)
     return plan.get(max(matching, key=len, default=""), "")
 

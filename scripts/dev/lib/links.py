@@ -62,11 +62,16 @@ def anchors(page: Path) -> set[str]:
     found = set(HTML_ANCHOR.findall(text))
     seen: Counter[str] = Counter()
     for heading in HEADING.findall(text):
-        words = re.sub(r"\]\([^)]*\)", "", heading).lower()
-        slug = re.sub(r"[^\w\- ]", "", words).replace(" ", "-")
+        slug = anchor(heading)
         found.add(f"{slug}-{seen[slug]}" if seen[slug] else slug)
         seen[slug] += 1
     return found
+
+
+def anchor(heading: str) -> str:
+    """Returns the anchor of the first heading with this text."""
+    words = re.sub(r"\]\([^)]*\)", "", heading).lower()
+    return re.sub(r"[^\w\- ]", "", words).replace(" ", "-")
 
 
 def prose(page: Path) -> str:

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
-from checks import runs, rust, summary
-from checks.proofs import Proofs
+from checks import chart, guarantees, runs, rust, summary
+from checks.parts import Parts
 
 
 def main(arguments: list[str]) -> int:
@@ -25,17 +26,17 @@ def main(arguments: list[str]) -> int:
         case ["counts"]:
             lines.append(summary.counts(runs.read_results()))
         case ["list"]:
-            lines += Proofs().listing()
-        case ["stale"]:
-            lines += Proofs().stale()
-        case ["page"]:
-            Proofs().write_page()
-        case ["begin", part]:
-            lines += Proofs().begin(part)
-        case ["finish", part, seconds, verdict]:
-            return int(not Proofs().finish(part, int(seconds), has_passed=verdict == "passed"))
+            lines += Parts().listing()
+        case ["plan", part]:
+            lines += Parts().plan(part)
+        case ["chart", table]:
+            chart.draw(Path(table))
+        case ["guarantees"]:
+            guarantees.write_page(Parts())
         case ["verify"]:
-            Proofs().check()
+            parts = Parts()
+            if problems := [*parts.problems(), *guarantees.problems(parts)]:
+                sys.exit("\n".join(problems))
         case _:
             sys.exit(f"run_checks.py: unknown command: {' '.join(arguments)}")
     sys.stdout.writelines(f"{line}\n" for line in lines)

@@ -1,4 +1,4 @@
-//! Latencies in a quiet cluster: watch delivery, lock hand-over, and recovery from a frozen leader.
+//! Latencies in a quiet cluster: watch delivery, lock handover, and recovery from a frozen leader.
 
 use std::time::{Duration, Instant};
 

@@ -23,7 +23,7 @@ pub(crate) async fn cost(system: &System, duration: Duration) -> anyhow::Result<
     Ok(vec![
         Unit::Mebibytes.figure("memory (PSS)", memory(system, "Pss:")?),
         Unit::Mebibytes.figure("memory (RSS)", memory(system, "Rss:")?),
-        Unit::MillisPerSecond.figure("processor time", used),
+        Unit::MillisPerSecond.figure("CPU time", used),
     ])
 }
 

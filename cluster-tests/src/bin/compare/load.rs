@@ -39,7 +39,7 @@ pub(crate) async fn million(system: &System) -> anyhow::Result<Vec<Figure>> {
     let used = cpu_time(&system.pids())? - before;
     Ok(vec![
         Unit::Seconds.figure("time", took.as_secs_f64()),
-        Unit::Seconds.figure("processor time", used.as_secs_f64()),
+        Unit::Seconds.figure("CPU time", used.as_secs_f64()),
         Unit::Millis.figure("other writes, median", millis(delays[delays.len() / 2])),
         Unit::Millis.figure("other writes, p99", millis(delays[delays.len() * 99 / 100])),
         Unit::Mebibytes.figure("disk space", mebibytes(system.disk_bytes()?)),

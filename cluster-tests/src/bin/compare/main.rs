@@ -1,6 +1,6 @@
 //! Benchmarks three Holdfast nodes against another three-node cluster, and prints a Markdown table. The other cluster
 //! runs etcd, another Holdfast release, or Holdfast with TLS. `scripts/bench --help` has the usage, and
-//! docs/reference/benchmarks.md has the method.
+//! docs/reference/performance.md has the method.
 //!
 //! Each table row gets two new clusters with default settings. A round measures first one cluster and then the other,
 //! with the same code (`system`). The table shows each cluster's median over the rounds, and the median ratio per
@@ -54,7 +54,7 @@ type Row = (&'static str, &'static str, Kind);
 const ROWS: [Row; 27] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
-    ("lock", "lock hand-over", Kind::Lock),
+    ("lock", "lock handover", Kind::Lock),
     ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(1))),
     ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(16))),
     ("idle", "three idle nodes", Kind::Idle),
@@ -71,7 +71,7 @@ const ROWS: [Row; 27] = [
     ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(256))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
-    ("get-busy", "get beside writers", Kind::BusyGet(Clients::sharing(64))),
+    ("get-busy", "get during writes", Kind::BusyGet(Clients::sharing(64))),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
     ("add", "add to one number", Kind::Rate(Workload::Add, Clients::apart(64))),
     ("load", "load of a million keys", Kind::Load),

@@ -81,7 +81,7 @@ pub(crate) struct Rate {
     cpu_us: f64,
 }
 
-/// Measures the rate of a workload, and the nodes' processor time per operation.
+/// Measures the rate of a workload, and the nodes' CPU time per operation.
 pub(crate) async fn rate(
     system: &System,
     workload: Workload,
@@ -92,7 +92,7 @@ pub(crate) async fn rate(
     let rate = measure(system, workload, clients, round, duration).await?;
     Ok(vec![
         Unit::PerSecond.figure("rate", rate.per_second),
-        Unit::Micros.figure("processor time", rate.cpu_us),
+        Unit::Micros.figure("CPU time", rate.cpu_us),
     ])
 }
 

@@ -21,7 +21,7 @@ class Checkout:
             "CARGO_TARGET_DIR": "target",
             "HOLDFAST_RUN": str(root / "run"),
         }
-        self.write({"run/skips": "", "run/results": "", "run/figures": ""})
+        self.write({"run/skips": "", "run/results": ""})
 
     def write(self, files):
         for name, text in files.items():
@@ -50,10 +50,9 @@ class Checkout:
         return done.stdout + done.stderr
 
     def commit(self, path):
-        """Makes it a git repository with one commit, whose hash it returns."""
+        """Makes it a git repository with one commit."""
         git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
         self.run("sh", "-c", f"git init && git add {path} && {git} commit -m first")
-        return self.run("git", "rev-parse", "--short=8", "HEAD").strip()
 
     def checks(self, *arguments, **more):
         return self.run(sys.executable, ROOT / "scripts/dev/lib/run_checks.py", *arguments, **more)

@@ -25,7 +25,7 @@ def test_pytest_follows_the_plan_and_counts_each_test_once(checkout):
         "def test_small_crash(): os._exit(1)\n"
         "def test_large(): pass\n"
         "@pytest.mark.full\n"
-        "def test_small_proof(): pass\n"
+        "def test_small_full(): pass\n"
     )
     plan = json.dumps({"python test_a.py": "it is in another part", SMALL: ""})
     checkout.write({"test_a.py": tests, "run/plan": plan})

@@ -22,7 +22,7 @@ from typing import Literal, TypeVar
 Value = TypeVar("Value")
 Outcome = Literal["planned", "passed", "failed", "skipped", "left out"]
 
-PROOF_ONLY = "only scripts/dev/full-size runs it"
+FULL_SIZE_ONLY = "only scripts/dev/full-size runs it"
 UNFINISHED = "its runner ended early"
 
 

@@ -20,7 +20,7 @@ def run_planned(runner: str, profile: str, targets: list[str]) -> int:
     names = _listed(profile, targets)
     reasons = {name: runs.by_prefix(plan, f"{runner} {name}") or "" for name in names}
     if not os.environ.get("HOLDFAST_SCALE"):
-        reasons |= dict.fromkeys(_listed(profile, targets, "--ignored"), runs.PROOF_ONLY)
+        reasons |= dict.fromkeys(_listed(profile, targets, "--ignored"), runs.FULL_SIZE_ONLY)
     runs.record(
         Result(f"{runner} {name}", "left out" if reasons[name] else "planned", reason=reasons[name])
         for name in names

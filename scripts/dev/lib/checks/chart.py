@@ -1,17 +1,23 @@
-"""The rows of ``scripts/bench --beside``, as cells of a table and as a chart."""
+"""Draws the table of ``scripts/bench --beside etcd`` as a chart."""
 
 from __future__ import annotations
 
 import math
 import re
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from html import escape
+from pathlib import Path
 
-from checks.sentences import rounded
-
+CHART = Path("docs/beside-etcd.svg")
 _NUMBER = re.compile(r"\d+(?:\.\d+)?")
-_LINE = re.compile(r"[^,]*, (.*): (.*) against (.*); ratio (.*)")
+_LINE = re.compile(r"^\| (.+) \| (.+) \| (\d.*) \| (.+) \| (.+) \|$", re.MULTILINE)
+_LEFT_OUT = re.compile(
+    "on 16 connections|keys, disk space$|CPU time|other watches|(16|256) clients|RSS"
+    "|100,000 keys|from the new leader|new client|burst"
+)
+"""Variants of other rows, which would make the chart too long to read."""
 
 # The chart's measures, in pixels.
 _WIDTH, _TOP, _ROW = 860, 66, 21
@@ -44,9 +50,9 @@ class Row:
     """The median of the rounds' ratios, then their range if the benchmark gave one."""
 
     def cells(self) -> list[str]:
-        """The row with rounded numbers."""
-        figures = (self.ours, self.theirs, self.ratio)
-        return [self.what, *(_NUMBER.sub(lambda n: rounded(float(n[0])), x) for x in figures)]
+        """The name and both figures, rounded."""
+        figures = (self.ours, self.theirs)
+        return [self.what, *(_NUMBER.sub(lambda n: _rounded(float(n[0])), x) for x in figures)]
 
     def leads(self) -> list[float]:
         """The ratio and its range, turned so that Holdfast is better above 1."""
@@ -57,21 +63,20 @@ class Row:
         return ratios if is_more_better else [1 / ratio for ratio in ratios]
 
 
-def rows(lines: list[str]) -> list[Row]:
-    """Parses the reported lines, and sorts them so that 64 comes before 256."""
-    found = []
-    for line in sorted(lines, key=lambda line: _NUMBER.sub(lambda n: n[0].zfill(9), line)):
-        if not (match := _LINE.fullmatch(line)):
-            raise ValueError(f"not a row of scripts/bench --beside: {line!r}")
-        found.append(Row(*match.groups()))
-    return found
+def draw(table: Path) -> None:
+    """Replaces the chart with one of this table."""
+    cells = _LINE.findall(table.read_text("utf-8")) if table.exists() else []
+    rows = [Row(f"{row}, {figure}", *rest) for row, figure, *rest in cells]
+    shown = [row for row in rows if row.leads() and not _LEFT_OUT.search(row.what)]
+    if not shown:
+        sys.exit(f"chart: found no figures in {table}; run scripts/bench --beside etcd")
+    CHART.write_text(_svg(sorted(shown, key=lambda row: -row.leads()[0]), "etcd"), "utf-8")
 
 
-def chart(all_rows: list[Row], other: str) -> str:
-    """An SVG with a bar for each row that has a ratio, on a logarithmic scale."""
-    shown = sorted((row for row in all_rows if row.leads()), key=lambda row: -row.leads()[0])
+def _svg(shown: list[Row], other: str) -> str:
+    """A bar for each row, on a logarithmic scale."""
     height = _TOP + _ROW * len(shown) + 12
-    title = f"Holdfast beside {other}, three nodes of each"
+    title = f"Holdfast compared with {other}, three nodes of each"
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
         f'viewBox="0 0 {_WIDTH} {height}" role="img">',
@@ -95,7 +100,7 @@ def chart(all_rows: list[Row], other: str) -> str:
 
 
 def _bar(row: Row, top: int) -> Iterator[str]:
-    what, ours, theirs, _ = row.cells()
+    what, ours, theirs = row.cells()
     lead, *spread = row.leads()
     end, baseline = _position(lead), top + 15
     ends = [_position(one) for one in spread]
@@ -108,11 +113,16 @@ def _bar(row: Row, top: int) -> Iterator[str]:
     if ends:
         middle = top + _ROW / 2
         yield f'<line x1="{min(ends):.1f}" x2="{max(ends):.1f}" y1="{middle}" y2="{middle}"/>'
-    factor = f"{rounded(max(lead, 1 / lead))}\N{MULTIPLICATION SIGN}"
+    factor = f"{_rounded(max(lead, 1 / lead))}\N{MULTIPLICATION SIGN}"
     if lead >= 1:
         yield _text("", max([end, *ends]) + 6, baseline, factor)
     else:
         yield _text("end", min([end, *ends]) - 6, baseline, factor)
+
+
+def _rounded(value: float) -> str:
+    """A number with two significant digits."""
+    return f"{float(f'{value:.2g}'):,.10g}"
 
 
 def _position(lead: float) -> float:
