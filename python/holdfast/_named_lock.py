@@ -168,12 +168,20 @@ class _Queue:
         self.pid = os.getpid()
         self.places: deque[task.Signal[bool]] = deque()
         """The first one holds the lock, or waits for it in the cluster."""
+        self._is_waking = False
 
     def leave(self, place: task.Signal[bool]) -> None:
         with contextlib.suppress(ValueError):
             self.places.remove(place)
-        if self.places:
-            self.places[0].tell(True)
+        # A woken caller may fail at once, and must not wake the next one from deeper in the stack.
+        if self._is_waking:
+            return
+        self._is_waking = True
+        try:
+            while self.places and not self.places[0].told:
+                self.places[0].tell(True)
+        finally:
+            self._is_waking = False
 
 
 async def _released(turn: Turn | None, *, is_failing: bool) -> None:

@@ -25,6 +25,8 @@ NEVER = 10 * HANG
 """A ttl or a time-out that no test waits for, in seconds. Code that waits for it fails at HANG."""
 STALL = 2.0
 """How long a loaded machine may stall a process, in seconds, in tests that wait for a timer."""
+CROWD = 1000
+"""So many waiters overflow Python's stack if each one wakes the next."""
 variant = ""
 """Added to the names of figures while a test runs in another mode."""
 

@@ -22,7 +22,7 @@ from holdfast.watch import StateFilter
 from tests.support.claims import wait_until_tidy
 from tests.support.cluster import wait_until
 from tests.support.plain import check_plain
-from tests.support.scale import HANG, NEVER, lasting
+from tests.support.scale import CROWD, HANG, NEVER, lasting
 
 REACTOR_THREAD = threading.Thread(
     target=reactor.run, kwargs={"installSignalHandlers": False}, daemon=True
@@ -242,3 +242,14 @@ async def test_held_claim(client):
         assert held.fence.token > moved.fence.token
     await (await lease.hold_claim(source)).release()
     assert (await client.changesources.get(source)).claimant is None
+
+
+@with_client
+async def test_many_waits_for_a_claim_end_with_their_lease(client):
+    source = await client.changesources.find_id("repo")
+    owner, lease = [await client.hold_lease(name, Instance.random(), NEVER) for name in "ab"]
+    await owner.claim(source)
+    waits = [lease.await_claim(source) for _ in range(CROWD)]
+    loop.here().call_soon(lambda: lease._core.life.end(Loss.EXPIRED))
+    ended = await defer.DeferredList(waits, consumeErrors=True)
+    assert {failure.type for _, failure in ended} == {LeaseLost}
