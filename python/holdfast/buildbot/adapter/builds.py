@@ -27,6 +27,8 @@ START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
 """Progress is recorded and restored between two steps."""
 STOP = _BUILD.hook(Use.SHARED | Use.LOCKS, "stopBuild(reason, results)")
 """Shows which builds a stopping master means to retry."""
+ADD_STEP = _STEP.hook(Use.STANDBY, "addStep()")
+"""Later calls name a step only by its id, and its build must be found without a search."""
 RUN_COMMAND = _STEP.hook(Use.STANDBY, "runCommand(command)")
 """An heir must know how long the command may take to stop."""
 FINISH = _BUILD.hook(Use.SHARED | Use.LOCKS, "buildFinished(text, results)")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.application.service import Service
+from twisted.internet import tcp
 from twisted.python.failure import Failure
 
 from holdfast.buildbot.adapter.parts import Part, Use
@@ -49,6 +50,14 @@ def prepare(dispatcher: Any) -> None:
     dispatcher.port = None
     dispatcher.start_listening_port = lambda: _Port(dispatcher, service.endpoint)
     _Listener().setServiceParent(dispatcher)  # type: ignore[no-untyped-call]
+
+
+def raise_backlog(port: Any, backlog: int) -> None:
+    """Lets more connections wait at a port of :data:`LISTEN`, unless the site has set a number."""
+    if isinstance(port, _Port):
+        port = getattr(port._opening, "result", None)
+    if isinstance(port, tcp.Port) and port.backlog == tcp.Port.backlog:
+        port.socket.listen(backlog)
 
 
 class _Listener(Service):

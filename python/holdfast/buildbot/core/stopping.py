@@ -13,6 +13,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note_failure
 
 
@@ -22,10 +23,10 @@ def keep_states_in_order(updates: Any, patches: Patches) -> None:
     Buildbot does not wait for the state that a step leaves. On another thread of the database, that
     write could replace the final state, which says why the build was stopped.
     """
-    turns: WeakValueDictionary[int, defer.DeferredLock] = WeakValueDictionary()
+    turns: WeakValueDictionary[int, Lock] = WeakValueDictionary()
 
     async def store(stock: Callable[..., Any], buildid: int, state_string: str) -> Any:
-        async with turns.setdefault(buildid, defer.DeferredLock()):
+        async with turns.setdefault(buildid, Lock()):
             return await stock(buildid, state_string)
 
     patches.wrap(updates, adapter.database.SET_BUILD_STATE, store)

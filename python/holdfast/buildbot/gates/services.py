@@ -21,6 +21,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import is_of_site
 from holdfast.buildbot.core.cluster import Plugin, plugins_in
 from holdfast.buildbot.core.loops import spawn, wait_at_most
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note_error
 from holdfast.buildbot.gates import restart
 
@@ -129,7 +130,7 @@ class _Group:
         self.starting: set[str] = set()
         self._named = manager.namedServices = _Named(manager.namedServices)
         self._all_of = manager.get_service_config
-        self._changing: dict[str, defer.DeferredLock] = collections.defaultdict(defer.DeferredLock)
+        self._changing: dict[str, Lock] = collections.defaultdict(Lock)
         self._failures: dict[str, tuple[Any, BaseException]] = {}
         patches.wrap(manager, adapter.services.CONFIGURED, self._configured)
 

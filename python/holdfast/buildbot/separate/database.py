@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 import sqlalchemy as sa
 from twisted.internet import defer, task
 
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of, is_outage
 from holdfast.buildbot.core.timers import steady
@@ -85,7 +86,7 @@ class Database:
         self._doubts: dict[int, int] = {}
         """For each active master, by id: the number of checks in which it has not advanced."""
         self._living: set[int] = set()
-        self._looking = defer.DeferredLock()
+        self._looking = Lock()
         self._is_failing = False
         self._waiting: list[defer.Deferred[bool]] = []
         """The callers that are waiting for the next check."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.support.buildbot.overflows import _no_overflow  # noqa: F401 - fixture
 from tests.support.buildbot.pair import (  # noqa: F401 - fixtures
     _pair,
     claimant,

@@ -26,7 +26,7 @@ class Site:
 
     def __init__(self, wishes, can_start=lambda _request, _worker: True):
         self.calls, self.wishes, self.can_start = [], wishes, can_start
-        self.master = SimpleNamespace(botmaster=Mock())
+        self.master = SimpleNamespace(botmaster=Mock(), config=Mock())
         self.brd = self.master.botmaster.brd = BuildRequestDistributor(self.master.botmaster)
         self.brd.BuildChooser = self._chooser
         self.name, self.workers = "builder", [Mock(worker=name) for name in "abc"]

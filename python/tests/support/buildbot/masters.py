@@ -18,6 +18,7 @@ from pathlib import Path
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, lasting, scale
 
+from . import overflows
 from .probe import ANSWER, REQUEST
 from .stamped import STAMPS
 
@@ -157,6 +158,7 @@ class Master:
         self.site = site
         self.path = path
         self.process = None
+        overflows.watch(path)
 
     @property
     def is_running(self):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.buildbot.overflows import _no_overflow  # noqa: F401 - fixture
 from tests.support.buildbot.pair import repository, site  # noqa: F401 - fixtures
 from tests.support.scale import scale
 

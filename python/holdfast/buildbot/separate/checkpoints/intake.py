@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.trysched import Try_Userpass
-from twisted.internet import defer, task
+from twisted.internet import task
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note, note_error
 from holdfast.buildbot.core.outage import PAUSE_S, is_outage
 from holdfast.buildbot.core.timers import steady
@@ -79,10 +80,11 @@ class Intake:
         self._master, self._role, self._board, self._context = master, role, board, context
         self._clock = steady(master.reactor)
         self._inboxes: dict[str, Inbox] = {}
-        self._in_order = defer.DeferredLock()
+        self._in_order = Lock()
         self._ticked_at, self._woke_at = math.inf, -math.inf
         self._mail: tuple[int, object] = (0, {})
         """The claim and the notice for which the inbox was last emptied."""
+        self._emptied_by: Tenure | None = None
         self.in_hand = 0
         """How many callers wait for their answer."""
         self._add = master.data.updates.addChange
@@ -134,6 +136,7 @@ class Intake:
             await tenure.checkpoint()
             with tenure.fenced() as (_, fence):
                 await inbox.remove(push, fence)
+        self._emptied_by = tenure
 
     async def _add_posted(self, change: Change) -> Exception | None:
         try:
@@ -200,7 +203,9 @@ class Intake:
     async def _admit(self, changes: list[Change], *, is_old: bool) -> None:
         """Refuses a hook that would overtake an earlier one, or fill the cluster."""
         role, text = self._role, repr(changes)
-        if not is_old:
+        # What an heir finds in the inbox is older than anything in its sockets.
+        is_heir = role.is_active and role.tenure is not None and role.tenure is not self._emptied_by
+        if not is_old or is_heir:
             await self._make_way(changes)
             if role.state is State.PAUSED and self._mail[1] != self._board.get(notices.MAIL):
                 raise _refusal(changes, refusals.NOT_ACTIVE)

@@ -13,6 +13,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter import activity
 from holdfast.buildbot.core.loops import spawn, wait_at_most
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.checkpoints.journal import part
@@ -197,7 +198,7 @@ class Schedulers:
 
     def _settle(self, scheduler: Any, changeid: int) -> None:
         """Buildbot queues ``gotChange`` at this lock, and does not wait for it."""
-        lock = adapter.schedulers.change_lock(scheduler)
+        lock = Lock.of(adapter.schedulers.change_lock(scheduler))
         lock.run(self._changes.discard, (scheduler.name, changeid))
 
     async def _follow(self, scheduler: Any, follow: Call, key: Any, msg: Any) -> Any:

@@ -6,7 +6,6 @@ import functools
 import sqlite3
 import weakref
 from collections import Counter
-from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot.process.build import Build
@@ -15,16 +14,17 @@ from buildbot.process.results import CANCELLED, RETRY
 from buildbot.reporters.base import ReporterBase
 from buildbot.schedulers.triggerable import Triggerable
 from buildbot.steps.master import MasterShellCommand
-from twisted.internet import defer, task
+from twisted.internet import task
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld
 from holdfast.buildbot.core.stopping import stop_at_once
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates.builds import running_builds
-from holdfast.buildbot.gates.footprints import Footprints
+from holdfast.buildbot.gates.footprints import Footprints, name_of
 from holdfast.buildbot.separate.checkpoints.interrupted import ON_MASTER
 from holdfast.buildbot.separate.checkpoints.journal import part
 from holdfast.buildbot.separate.checkpoints.role import State
@@ -50,7 +50,7 @@ class Steps:
         self._starting: Counter[str] = Counter()
         """How many builds are about to take a number, by the id of their builder."""
         self._guarded: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._reporting = defer.DeferredLock()
+        self._reporting = Lock()
         self._footprints = Footprints(master, patches, lambda *_: self._insist(Tenure.checkpoint))
         patches.wrap(master.data.updates, adapter.checkpoints.ADD_BUILD, self._add_build)
         patches.wrap(Build, adapter.builds.START_STEP, self._next_step)
@@ -94,12 +94,10 @@ class Steps:
             await task.deferLater(steady(master.reactor), 0.05)
 
     def _running(self) -> dict[str, Any]:
-        running = {name: asdict(one) for name, one in self._footprints.current().items()}
+        running = {name: dict(vars(one)) for name, one in self._footprints.current().items()}
         for build in running_builds(self._master):
-            if one := running.get(f"build/{build.buildid}"):
-                one["builder"] = build.builder.name
-                if isinstance(build.currentStep, MasterShellCommand):
-                    one["worker"] = ON_MASTER
+            if one := running.get(name_of(build)):
+                one.update(_place_of(build))
         return running
 
     @property
@@ -172,8 +170,8 @@ class Steps:
 
     async def _before_run(self, step: Any, prepare: Call) -> Any:
         async def prove(tenure: Tenure) -> None:
-            name = f"build/{step.build.buildid}"
-            if tenure.written["running"].get(name) != self._running().get(name):
+            entry = {**vars(self._footprints.of(step.build)), **_place_of(step.build)}
+            if tenure.written["running"].get(name_of(step.build)) != entry:
                 await tenure.checkpoint()
             await tenure.prove()
 
@@ -185,9 +183,21 @@ class Steps:
     async def _report(self, report: Call, reporter: Any, key: Any, msg: Any) -> Any:
         """A master that may have been replaced must not overwrite the status of its heir."""
         role = self._role
-        if reporter.master is self._master:
-            async with self._reporting:
-                await self._pause(lambda: role.state is State.CHANGING and role.has_claim)
+        if reporter.master is not self._master:
+            return await report(reporter, key, msg)
+        async with self._reporting:
+            await self._pause(lambda: role.state is State.CHANGING and role.has_claim)
             if self._is_replaced:
                 return None
-        return await report(reporter, key, msg)
+            # Called inside the block, which keeps the reports in order.
+            reporting = report(reporter, key, msg)
+        return await reporting
+
+
+def _place_of(build: Any) -> dict[str, str]:
+    """Returns what a checkpoint adds to the footprint of a build."""
+    is_on_master = isinstance(build.currentStep, MasterShellCommand)
+    return {
+        "builder": build.builder.name,
+        "worker": ON_MASTER if is_on_master else build.workername,
+    }

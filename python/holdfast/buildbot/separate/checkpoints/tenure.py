@@ -6,9 +6,8 @@ import contextlib
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
-from twisted.internet import defer
-
 from holdfast.buildbot.core.claim import ClaimLost
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.separate.checkpoints import local, reading
 from holdfast.errors import HoldfastError, LeaseLost, NotFound, OtherCluster, StaleFence
 
@@ -42,7 +41,7 @@ class Tenure:
         self._sources = sources
         self._grant: tuple[Claim, Journal] | None = None
         self._is_over = False
-        self._writing = defer.DeferredLock()
+        self._writing = Lock()
         self._begun = self._done = 0
         """How many reads have begun, and the last of them that the cluster has."""
         self._rows = {k: one for k, one in adopted.items() if k.startswith(("set/", "state/"))}

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from buildbot.util import Notifier
-from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.shared.database.scope import Call, patiently
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def install(master: BuildMaster, patches: Patches) -> None:
 
 class _Row:
     def __init__(self) -> None:
-        self.turn = defer.DeferredLock()
+        self.turn = Lock()
         self.settled = Notifier()
 
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar
 import sqlalchemy as sa
 from twisted.internet import defer, task
 
+from holdfast.buildbot.core.mutex import Semaphore
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Outage, Withheld, blame_database, outage_of
 from holdfast.buildbot.core.timers import steady
@@ -85,7 +86,7 @@ class Transactions:
         self._fences: queue.SimpleQueue[str] = queue.SimpleQueue()
         for fence in membership.fences:
             self._fences.put(fence)
-        self._repeating = defer.DeferredSemaphore(max(1, len(membership.fences) // 3))
+        self._repeating = Semaphore(max(1, len(membership.fences) // 3))
         """Leaves most threads to first attempts, however many calls keep failing."""
         self._calls: set[_Call] = set()
         self._stop_s = math.inf

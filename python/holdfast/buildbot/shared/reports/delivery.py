@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 import sqlalchemy as sa
 from buildbot.reporters.base import ReporterBase
-from buildbot.util import epoch2datetime, tuplematch
+from buildbot.util import tuplematch
 from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
@@ -22,6 +22,7 @@ from holdfast.buildbot.core.notes import note, note_error
 from holdfast.buildbot.core.outage import Withheld, is_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
+from holdfast.buildbot.shared.database.feed import completion_of
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.messages import batches
 from holdfast.buildbot.shared.services.scheduler import Subscription
@@ -238,14 +239,16 @@ class Reports:
         """Returns the message of an event, or None if it is no longer worth reporting."""
         get = self._master.data.get
         if stored is None:
-            message = await get(key[:-1])
-            if message is not None and key[0] == "buildsets" and message["complete_at"]:
-                message["complete_at"] = epoch2datetime(message["complete_at"])
-            return message
+            if (key[0], key[-1]) == ("buildsets", "complete"):
+                return await completion_of(self._master, int(key[1]))
+            return await get(key[:-1])
         if is_late and (key[0], key[-1]) == ("buildrequests", "new"):
             # "Pending" must not replace the result that another master has reported.
             request = await get(key[:-1])
             return stored if request is not None and not request["complete"] else None
+        if (key[0], key[-1]) == ("changes", "new") and "properties" in stored:
+            # JSON has turned each pair of a value and its source into a list.
+            stored["properties"] = {name: tuple(one) for name, one in stored["properties"].items()}
         return stored
 
     async def _report(self, row: _Row, key: batches.Key, message: Any) -> None:

@@ -14,6 +14,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.activity import finish_polls, rest, wake
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.shared.database.scope import patiently
@@ -73,7 +74,7 @@ class Holder:
         """Whether the current tenure began later than the start of the service."""
         self.adopt_again: Callable[[Any], None] = lambda _service: None
         """Gets the service if it starts again after its stop."""
-        self._changing = defer.DeferredLock()
+        self._changing = Lock()
         self._is_reconfiguring = False
 
     def adopt(self) -> None:
@@ -185,7 +186,7 @@ class Holder:
         manager = self.service.parent
         if self._is_reconfiguring and manager.running and any(x is self.service for x in manager):
             # Its own reconfiguration has the lock, and waits for this stop.
-            self._changing = defer.DeferredLock()
+            self._changing = Lock()
         # As in Buildbot, an error here does not keep the service from stopping.
         await spawn(self.hand_over(), f"deactivating {self.service.name!r}")
         self._let_go()

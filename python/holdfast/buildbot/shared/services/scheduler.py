@@ -21,10 +21,11 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note, note_error, note_failure
 from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage, is_sites_error
 from holdfast.buildbot.shared.database import scope
-from holdfast.buildbot.shared.database.feed import completed
+from holdfast.buildbot.shared.database.feed import completed, completion_of
 from holdfast.buildbot.shared.database.ledger import Ledger
 from holdfast.buildbot.shared.database.skipped import ADMIN, Skip, Skipped, Subject
 from holdfast.buildbot.shared.services.changes import hand_change
@@ -108,7 +109,7 @@ class Scheduler(Holder):
         self._failures: dict[str, int] = {}
         self._unit: Scheduling | None = None
         self._is_switching = False
-        self.turn = defer.DeferredLock()
+        self.turn = Lock()
         """Held while a unit runs."""
         self.is_enabled = True
         """The last value read from the database. A user can disable a scheduler on any master."""
@@ -337,7 +338,7 @@ class Scheduler(Holder):
 
         try:
             if key == UPSTREAM:
-                message = await self.master.data.get(path)
+                message = await completion_of(self.master, subject.id)
             else:
                 message = await self.feed.message(subject.table, subject.id)
             if not (self.is_ready and self._callbacks(filter_)):

@@ -15,8 +15,7 @@ import hashlib
 import json
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet import defer
-
+from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended
@@ -49,7 +48,7 @@ class Scheduling(UnitOfWork):
         self._scheduler = scheduler
         self.key = key
         self._repeated = list(scheduler.ledger.made.get(key, ())) if key else []
-        self._adding = defer.DeferredLock()
+        self._adding = Lock()
         self._classified: set[int] | None = None
         """The collected changes that the unit has read."""
         self._triggers: Held = {}

@@ -9,6 +9,7 @@ from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.outage import PAUSE_S
 from holdfast.buildbot.separate.deliveries import PATIENCE_S
 from holdfast.buildbot.separate.marks import ATTEMPTS_MAX
+from tests.support.scale import CROWD
 
 from .services import Listener, Pause, Scheduler, add, call, query, raising, store
 from .surroundings import outage
@@ -146,3 +147,16 @@ def test_other_consumers_get_changes_as_before(world):
     world.master.mq.startConsuming(lambda key, _: keys.append(key), ("changes", None, "new"))
     assert world.poll(add("a")) == [1]
     assert keys == [("changes", "1", "new")]
+
+
+def test_busy_scheduler_goes_on_after_many_changes_that_it_ignores(world):
+    busy = Pause()
+    source = world.start(schedulers=[Scheduler(lambda: None if busy.called else busy)])
+    world.result(add("hook")(source))
+    changeid = world.result(world.master.data.updates.addChange(revision="x", codebase="unknown"))
+    for _ in range(CROWD):
+        world.master.mq.produce(("changes", str(changeid), "new"), {"changeid": changeid})
+    world.settle()
+    busy.end()
+    world.poll(add("a"), store(1))
+    assert world.seen == 1

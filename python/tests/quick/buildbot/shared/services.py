@@ -1,4 +1,4 @@
-"""A site's own scheduler and poller, into which a test puts its code."""
+"""A site's own scheduler, poller and reporter, into which a test puts its code."""
 
 # ruff: noqa: N802
 from __future__ import annotations
@@ -7,6 +7,7 @@ import sqlite3
 
 import sqlalchemy as sa
 from buildbot.changes.base import ReconfigurablePollingChangeSource
+from buildbot.reporters.base import ReporterBase
 from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.util.state import StateMixin
 from buildbot.util.twisted import async_to_deferred
@@ -76,6 +77,25 @@ class Poller(Scripted, ReconfigurablePollingChangeSource, StateMixin):
         for revision in new:
             await self.happen(revision)
             await self.master.add_change(revision)
+
+
+class Reporter(ReporterBase):
+    """Is its own generator. Records each message in ``got``, and then calls ``send``."""
+
+    name = "mail"
+
+    def checkConfig(self, events, send=list):
+        self.generators, self.got, self.wanted_event_keys, self._send = [], {}, events, send
+
+    def reconfigService(self, *_):
+        return super().reconfigService([self])
+
+    def generate(self, _master, _reporter, key, message):
+        self.got[key] = message
+        return message
+
+    def sendMessage(self, _reports):
+        return self._send()
 
 
 def sources(revision):

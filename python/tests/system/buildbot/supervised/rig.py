@@ -20,6 +20,7 @@ from pathlib import Path
 
 import sqlalchemy as sa
 
+from tests.support.buildbot import overflows
 from tests.support.buildbot.masters import BUILDBOT, PYTHON
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
@@ -66,6 +67,7 @@ class Rig(contextlib.ExitStack):
     def __init__(self, site, path, server=None, config=""):
         super().__init__()
         self.site, self.path, self.directory = site, path, path / "master"
+        overflows.watch(self.directory)
         self.ports = self.enter_context(reserved(range(4)))
         self.web, self.pb = self.ports[:2]
         self.env = site.env()
@@ -79,7 +81,7 @@ class Rig(contextlib.ExitStack):
         self.callback(self.kill_all, path)
 
     def __exit__(self, kind, *more):
-        for name in ("twistd.log", ".holdfast/standby.log", ".holdfast/stderr.log") if kind else ():
+        for name in overflows.LOGS if kind else ():
             print(f"--- {name}\n{self.log(name)[-8000:]}")
         return super().__exit__(kind, *more)
 
