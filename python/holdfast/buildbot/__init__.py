@@ -1,6 +1,6 @@
 """Buildbot masters that fail over to each other, through a cluster.
 
-``Holdfast`` is the plug-in, for ``c['services']`` in ``master.cfg``. ``HoldfastOne`` runs another
+``Holdfast`` is the plugin, for ``c['services']`` in ``master.cfg``. ``HoldfastOne`` runs another
 service on one master at a time, and ``HoldfastLock`` is a lock for the builds of all masters.
 ``connectors`` has replacements for two of Buildbot's database connectors, and ``sql`` copies state
 between Buildbot's databases and a cluster.

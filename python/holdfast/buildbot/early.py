@@ -1,12 +1,12 @@
-"""Wraps methods of Buildbot that run before the plug-in starts, or outside of it.
+"""Wraps methods of Buildbot that run before the plugin starts, or outside of it.
 
-They are wrapped in memory when ``master.cfg`` imports the plug-in, because Buildbot has no hook for
+They are wrapped in memory when ``master.cfg`` imports the plugin, because Buildbot has no hook for
 this:
 
 - Buildbot starts the services of ``c['services']`` in an arbitrary order. Services that started
-  before the plug-in would use state in the master's own database, and later ones state in the
-  cluster. So the plug-in starts first.
-- A service cannot see the rest of the configuration when it is checked. So the plug-in checks it
+  before the plugin would use state in the master's own database, and later ones state in the
+  cluster. So the plugin starts first.
+- A service cannot see the rest of the configuration when it is checked. So the plugin checks it
   when the services are loaded, and ``buildbot checkconfig`` reports errors.
 - A starting master exits if its database is away. On a shared database, it waits instead.
 - A starting master cleans up after its last run before it starts any service. On a shared database,

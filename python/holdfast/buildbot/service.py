@@ -1,4 +1,4 @@
-"""The plug-in: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480')]``.
+"""The plugin: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480')]``.
 
 This module checks the settings and starts the layout that they select: :mod:`.separate` for a
 database on each master, :mod:`.shared` for one database.
@@ -58,7 +58,7 @@ class Holdfast(BuildbotService, Plugin):
         lease: how long a silent master stays active, and keeps its schedulers and change sources,
             in seconds: 0.5 to 86,400.
         watchdog: the master ends its lease when its reactor has not responded for this many
-            seconds; with a database for each master, also when that has not. 0: never.
+            seconds; with a database for each master, also when its database has not. 0: never.
             ``holdfast-buildbot`` kills the master instead, and its default is 1,800. That is
             also the default of a standby that has its own database.
         poll_limit: a change source moves to another master when a poll has run for this many
@@ -194,11 +194,11 @@ class Holdfast(BuildbotService, Plugin):
         )
 
     def startService(self) -> defer.Deferred[None]:  # noqa: N802
-        """Starts the plug-in. Waits up to 4 seconds for the cluster."""
+        """Starts the plugin. Waits up to 4 seconds for the cluster."""
         return defer.Deferred.fromCoroutine(self._start())
 
     def stopService(self) -> defer.Deferred[None]:  # noqa: N802
-        """Stops the plug-in after the change sources, and releases them."""
+        """Stops the plugin after the change sources, and releases them."""
         return defer.Deferred.fromCoroutine(self._stop())
 
     def owned(self) -> set[str]:
@@ -231,7 +231,10 @@ class Holdfast(BuildbotService, Plugin):
             await self.layout.start()
 
     def _load(self, load: Callable[[], Any]) -> Any:
-        """An error here ends a reconfiguration before its first change."""
+        """Loads and checks a configuration.
+
+        An error ends a reconfiguration before it changes anything.
+        """
         new_config = load()
         check_change(self.settings(), new_config, has_role=self._separate().has_role)
         return new_config
@@ -322,7 +325,10 @@ def _check_standby(database: Any, standby: Any, preferred: Any) -> None:
 
 
 def _shown(database: Any) -> str:
-    """A URL given here may contain a password."""
+    """Returns the argument ``database`` for a message.
+
+    Hides a URL, which may contain a password.
+    """
     return "a URL, which belongs into c['db']" if "://" in str(database) else repr(database)
 
 

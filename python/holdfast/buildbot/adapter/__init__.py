@@ -3,11 +3,11 @@
 A later release may change these without notice. So each is declared once (:mod:`.parts`), in the
 file of its subject, and :mod:`.guards` checks the declarations when a configuration is loaded.
 
-The rest of the plug-in calls the functions of these files, and attaches to their hooks::
+The rest of the plugin calls the functions of these files, and attaches to their hooks::
 
     patches.wrap(build, adapter.builds.STOP, wrapper)
 
-The adapter has no rules of the plug-in, and imports nothing from it.
+The adapter holds none of the plugin's logic, and imports no other part of the plugin.
 """
 
 from holdfast.buildbot.adapter import (

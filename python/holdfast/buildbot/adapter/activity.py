@@ -28,7 +28,7 @@ RELEASE = _SERVICE.hook(Use.ALWAYS, "_unclaimService()")
 ACTIVATE = _SERVICE.hook(Use.ALWAYS, "activate()")
 """An activation reads and writes state, so it runs under the claim."""
 DEACTIVATE = _SERVICE.hook(Use.ALWAYS, "deactivate()")
-"""A deactivation must wait for the work in hand, and may write state."""
+"""A deactivation must wait for running work, and may write state."""
 START_AGAIN = _SERVICE.hook(Use.SHARED, "startService()")
 """A service that has stopped itself would come back with Buildbot's own claim."""
 STOP = _SERVICE.hook(Use.ALWAYS, "stopService()")

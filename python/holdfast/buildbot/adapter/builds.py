@@ -22,17 +22,20 @@ Part("buildbot.steps.shell:WarningCountingShellCommand").uses(Use.SHARED, "warnC
 START = _BUILD.hook(Use.SHARED | Use.LOCKS, "startBuild(workerforbuilder)")
 """A build takes over the locks of its request. Buildbot never ends a build if this raises."""
 NEXT_STEP = _BUILD.hook(Use.LOCKS | Use.CHECKPOINTS, "getNextStep()")
-"""A build that has lost a lock must not run its steps with ``alwaysRun``. Shows each step."""
+"""A build that has lost a lock must not run its steps with ``alwaysRun``.
+
+The hook also tells the plugin of each step.
+"""
 START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
 """Progress is recorded and restored between two steps."""
 STOP = _BUILD.hook(Use.SHARED | Use.LOCKS, "stopBuild(reason, results)")
-"""Shows which builds a stopping master means to retry."""
+"""Tells the plugin which builds a stopping master means to retry."""
 ADD_STEP = _STEP.hook(Use.STANDBY, "addStep()")
 """Later calls name a step only by its id, and its build must be found without a search."""
 RUN_COMMAND = _STEP.hook(Use.STANDBY, "runCommand(command)")
 """An heir must know how long the command may take to stop."""
 FINISH = _BUILD.hook(Use.SHARED | Use.LOCKS, "buildFinished(text, results)")
-"""An interrupted step ends as cancelled, which outranks the result that the stop was given."""
+"""An interrupted step ends as cancelled, which outranks the result passed to ``stopBuild``."""
 
 
 @_BUILD.uses(Use.SHARED | Use.LOCKS, "_locks_to_acquire")
@@ -63,7 +66,7 @@ def waits_for_instance(build: Any) -> bool:
 
 @_SLOT.uses(Use.STANDBY, "ping_watchers")
 def ping_of(build: Any) -> object | None:
-    """Identifies the ping that a build's worker has yet to answer, if there is one."""
+    """Identifies the ping that a build's worker has not answered, if there is one."""
     return next(iter(getattr(build.workerforbuilder, "ping_watchers", ())), None)
 
 

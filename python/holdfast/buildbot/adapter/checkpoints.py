@@ -1,4 +1,4 @@
-"""What a standby with its own database needs, besides the hooks of a shared one."""
+"""The further hooks that a standby needs if each master has its own database."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SUBMIT = _HOOK.hook(_USE, "submitChanges(changes, request, src)")
 ANSWER_HOOK = _HOOK.hook(_USE, "getAndSubmitChanges(request)")
 """Buildbot answers an error with 500, and logs a traceback."""
 ANSWER_ERRORS = _REST.hook(_USE, "handleErrors(writeError)")
-"""The same for the REST API."""
+"""The REST API answers an error with 500, and logs a traceback."""
 DECODE_CONTROL = _REST.hook(_USE, "decodeJsonRPC2(request)")
 """A button would report success on a standby, and have no effect on the site."""
 
@@ -57,7 +57,7 @@ async def deliver(scheduler: Any, changeid: int) -> None:
 
 @_BOTMASTER.uses(_USE, "_starting_brid_to_cancel")
 def is_cancelled(botmaster: Any, request: int) -> bool:
-    """Whether a request was cancelled whose build has no row yet."""
+    """Whether a request was cancelled before its build got a row."""
     return isinstance(botmaster._starting_brid_to_cancel.get(request), str)
 
 

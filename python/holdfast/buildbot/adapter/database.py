@@ -27,7 +27,7 @@ Part("buildbot.db.base:DBConnectorComponent").uses(Use.ALWAYS, "doBatch ensureLe
 DO = _POOL.hook(Use.ALWAYS, "do(callable, *, **)")
 """Each transaction checks a fence."""
 IS_CURRENT = _MODEL.hook(Use.ALWAYS, "is_current()")
-"""This is a master's first query. It would exit if the database is away."""
+"""A master's first query. Buildbot would exit here if the database is unreachable."""
 
 STATE = _DB.hook(Use.SEPARATE, "state")
 """The state of change sources is in the cluster. The replacement has these methods, too."""
@@ -84,13 +84,13 @@ FLUSH_CLASSIFIED = _SCHEDULERS.hook(
 """A flush belongs to the unit that builds those changes."""
 
 CLAIM_REQUESTS = _REQUEST_UPDATES.hook(Use.SHARED, "claimBuildRequests(brids, claimed_at)")
-"""It reads after it writes, so it must not time out in between."""
+"""The method reads after it writes, so it must not time out in between."""
 COMPLETE_REQUESTS = _REQUEST_UPDATES.hook(
     Use.SHARED, "completeBuildRequests(brids, results, complete_at)"
 )
-"""It reads after it writes, so it must not time out in between."""
+"""The method reads after it writes, so it must not time out in between."""
 FINISH_BUILD = _BUILD_UPDATES.hook(Use.SHARED, "finishBuild(buildid, results)")
-"""It reads after it writes, so it must not time out in between."""
+"""The method reads after it writes, so it must not time out in between."""
 STORE_RESULT = Part("buildbot.db.builds:BuildsConnectorComponent").hook(
     Use.SHARED, "finishBuild(buildid, results)"
 )
@@ -105,7 +105,7 @@ STEP_HAS_LOCKS = Part("buildbot.data.steps:Step").hook(
 SET_MASTER_STATE = Part("buildbot.db.masters:MastersConnectorComponent").hook(
     Use.SHARED, "setMasterState(masterid, active)"
 )
-"""Shows that a master without the plug-in has declared this master dead."""
+"""Reveals that a stock master has declared this master dead."""
 WORKER_DISCONNECTED = Part("buildbot.db.workers:WorkersConnectorComponent").hook(
     Use.SHARED, "workerDisconnected(workerid, masterid)"
 )
@@ -116,7 +116,7 @@ WORKER_MISSING = _WORKER_UPDATES.hook(
 """Only one master reports a missing worker."""
 
 LOG_IN = _WORKER_UPDATES.hook(Use.SHARED, "workerConnected(workerid, masterid, workerinfo)")
-"""Buildbot gives the worker to its builders afterwards, so it must not overtake a logout."""
+"""Buildbot gives the worker to its builders afterwards, so a login must not overtake a logout."""
 LOG_OUT = _WORKER_UPDATES.hook(Use.SHARED, "workerDisconnected(workerid, masterid)")
 """Buildbot takes the worker from its builders afterwards, even if it has logged in again."""
 SET_WORKER_PAUSED = _WORKER_UPDATES.hook(

@@ -1,6 +1,6 @@
 """Compares the declarations of :mod:`.parts` with the installed Buildbot.
 
-Otherwise a change in Buildbot would show at the first call, perhaps in the middle of a take-over.
+Otherwise a change in Buildbot would show at the first call, perhaps in the middle of a takeover.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def _shown(parameter: inspect.Parameter) -> str:
 
 
 def _may_take(signature: inspect.Signature, count: int) -> bool:
-    """Whether a function may accept so many arguments, by position or by name."""
+    """Whether a function may accept this number of arguments, by position or by name."""
     named = [one for one in signature.parameters.values() if _shown(one)[0] != "*"]
     is_variable = len(named) < len(signature.parameters)
     required = sum(one.default is one.empty for one in named)

@@ -18,9 +18,9 @@ IS_AVAILABLE = _LOCK.hook(Use.STANDBY, "isAvailable(requester, access)")
 WAIT = _LOCK.hook(Use.STANDBY, "waitUntilMaybeAvailable(owner, access)")
 """An owner that waits only for this master's turn stays out of the queue."""
 STOP_WAITING = _LOCK.hook(Use.STANDBY, "stopWaitingUntilAvailable(owner, access, d)")
-"""A step that was woken in vain leaves the queue twice, which Buildbot refuses."""
+"""A step that was woken without getting the lock leaves the queue twice, which Buildbot refuses."""
 CHECK = Part("buildbot.config.master:MasterConfig").hook(Use.LOCKS, "check_locks()")
-"""A ``HoldfastLock`` without the plug-in is an error of the configuration."""
+"""A ``HoldfastLock`` without the plugin is an error of the configuration."""
 OF_REQUEST = Part("buildbot.process.builder").hook(
     Use.LOCKS,
     "get_real_locks_from_accesses_raw(locks, props, builder, workerforbuilder, config_version)",

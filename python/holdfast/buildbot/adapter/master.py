@@ -23,13 +23,13 @@ LOAD_SERVICES = Part("buildbot.config.master:MasterConfig").hook(
 APPLY = _MASTER.hook(Use.SHARED, "reconfigServiceWithBuildbotConfig(new_config)")
 """Other masters learn of new schedulers before they run."""
 RECONFIGURE = _MASTER.hook(Use.STANDBY | Use.SUPERVISED, "doReconfig()")
-"""A standby follows a reconfiguration, and one that hangs must not keep the role."""
+"""A standby follows each reconfiguration, and a hung reconfiguration must not keep the role."""
 TERMINATE = _MASTER.hook(Use.ALWAYS, "disownServiceParent()")
 """The handler of SIGTERM calls this in the context of the code that it interrupts."""
 STOP = _MASTER.hook(Use.SHARED, "stopService()")
 """A master hands over before it stops."""
 BEAT = _MASTERS.hook(Use.SHARED, "masterActive(name, masterid)")
-"""Buildbot's heartbeat ends for good at its first error."""
+"""Buildbot's heartbeat stops permanently at its first error."""
 EXPIRE = _MASTERS.hook(Use.SHARED, "expireMasters(forceHouseKeeping)")
 """Buildbot would clean up after a master without fencing it."""
 CLEAN_UP = _MASTERS.hook(Use.SHARED, "masterStopped(name, masterid)")

@@ -1,6 +1,6 @@
-"""Declares what the plug-in needs of a class or module of another program.
+"""Declares what the plugin needs of a class or module of another program.
 
-A *hook* is a function that the plug-in may replace or wrap. Its docstring says why::
+A *hook* is a function that the plugin may replace or wrap. Its docstring says why::
 
     _BUILD = Part("buildbot.process.build:Build")
 
@@ -27,7 +27,7 @@ class Use(enum.Flag):
     """The configurations that need a declaration."""
 
     NEVER = 0
-    """The installed Buildbot has a successor of it."""
+    """No configuration needs the name, because the installed Buildbot has replaced it."""
     SEPARATE = enum.auto()
     SHARED = enum.auto()
     STANDBY = enum.auto()
@@ -49,7 +49,7 @@ class Name(NamedTuple):
     use: Use
     name: str
     parameters: tuple[str, ...] | None = None
-    """Those of a function, without ``self``. ``*`` and ``**`` stand for variable arguments."""
+    """A function's parameters, without ``self``. ``*`` and ``**`` stand for variable arguments."""
     is_assigned: bool = False
 
 
@@ -82,7 +82,7 @@ class Part:
         return lambda function: function
 
     def sets(self, use: Use, names: str) -> Callable[[F], F]:
-        """As :meth:`uses`, for attributes that the plug-in assigns."""
+        """As :meth:`uses`, for attributes that the plugin assigns."""
         DECLARED.extend(Name(self, use, name, is_assigned=True) for name in names.split())
         return lambda function: function
 

@@ -54,7 +54,10 @@ class Patches:
 
 
 def is_of_site(function: Any) -> bool:
-    """Whether a function is a site's or an extension's. One of ``master.cfg`` has no module."""
+    """Whether a function comes from the site or an extension.
+
+    A function of ``master.cfg`` has no module.
+    """
     package = str(getattr(function, "__module__", None)).partition(".")[0]
     return package not in ("buildbot", "holdfast", "sqlalchemy", "twisted")
 

@@ -23,7 +23,7 @@ _P4.sets(Use.POLLER, "last_change")
 _SVN.sets(Use.POLLER, "last_change")
 
 POLL = _POLLING.hook(Use.ALWAYS, "poll")
-"""Buildbot only logs its error."""
+"""Buildbot only logs the error of a poll."""
 FORCE = _POLLING.hook(Use.ALWAYS, "force()")
 """A request to poll goes to the master that owns the change source."""
 GERRIT_STORE_TIME = _GERRIT.hook(Use.POLLER, "_update_last_event_ts()")
@@ -39,7 +39,7 @@ GIT_BRANCH = _GIT.hook(Use.POLLER, "_process_changes(newRev, branch)")
 GIT_COMMAND = _GIT.hook(Use.POLLER, "_dovccmd")
 """A poll only logs that ``init`` or ``fetch`` has failed."""
 GIT_RECONFIGURE = _GIT.hook(Use.POLLER, "reconfigService")
-"""It clears ``lastRev``, so a running poll would skip commits."""
+"""A reconfiguration clears ``lastRev``, so a running poll would skip commits."""
 HG_HEAD = _HG.hook(Use.POLLER, "_getHead(branch)")
 """Revision numbers are valid in one clone only."""
 HG_REVISIONS = _HG.hook(Use.POLLER, "_getRevNodeList(revset)")

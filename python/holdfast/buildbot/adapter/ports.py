@@ -76,7 +76,7 @@ class _Listener(Service):
 
 
 class _Port:
-    """Listens on an endpoint. Raises an error at once if the endpoint knows it at once."""
+    """Listens on an endpoint. If the endpoint fails synchronously, its error is raised at once."""
 
     def __init__(self, dispatcher: Any, endpoint: Any) -> None:
         def opened(port: Any) -> Any:

@@ -24,7 +24,7 @@ CONSUME_CHANGES = _BASE.hook(
 )
 """Shows which scheduler subscribes."""
 CONSUME_SWITCHES = _BASE.hook(Use.SHARED, "startConsumingEnableEvents()")
-"""Its consumer would activate a scheduler without a claim."""
+"""Buildbot's consumer would activate a scheduler without a claim."""
 HANDLE_CHANGE = _BASE.hook(
     Use.SHARED, "_changeCallback(key, msg, fileIsImportant, change_filter, onlyImportant)"
 )

@@ -21,7 +21,7 @@ STOP = Part("buildbot.util.service:AsyncMultiService").hook(Use.ALWAYS, "stopSer
 CONFIGURED = _MANAGER.hook(Use.ALWAYS, "get_service_config(new_config)")
 """A standby leaves out the services that run only on the active master."""
 RECONFIGURE = _MANAGER.hook(Use.ALWAYS, "reconfigServiceWithBuildbotConfig(new_config)")
-"""Buildbot starts services in any order, but the plug-in must be the first."""
+"""Buildbot starts services in any order, but the plugin must be the first."""
 IRC_CONNECTING = _IRC.hook(Use.SHARED, "startedConnecting(connector)")
 """The factory keeps no handle of a reconnection that it has already scheduled."""
 
@@ -37,5 +37,5 @@ def arguments_of(service: Any) -> tuple[tuple[Any, ...], dict[str, Any]]:
 
 @_SERVICE.sets(Use.ALWAYS, "_config_args _config_kwargs")
 def set_arguments(service: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    """Replaces those arguments. Buildbot keeps the first ones after a reconfiguration."""
+    """Replaces a service's arguments. Buildbot keeps the original ones after a reconfiguration."""
     service._config_args, service._config_kwargs = args, kwargs

@@ -20,7 +20,7 @@ GET_APPLICATION = Part("twisted.application.app").hook(
 LOAD_DICT = Part("buildbot.config.master:MasterConfig").hook(
     Use.SUPERVISED, "loadFromDict(config_dict, filename)"
 )
-"""Adds the plug-in to a configuration that does not name it."""
+"""Adds the plugin to a configuration that does not name it."""
 SET_UP_DATABASE = Part("buildbot.db.connector:DBConnector").hook(
     Use.SUPERVISED, "setup(check_version, verbose)"
 )
@@ -28,11 +28,14 @@ SET_UP_DATABASE = Part("buildbot.db.connector:DBConnector").hook(
 FIND_MASTER_ID = Part("buildbot.db.masters:MastersConnectorComponent").hook(
     Use.SUPERVISED, "findMasterId(name)"
 )
-"""Twins differ only in the database. Latent instances keep the names that they have on stock."""
+"""Twins have different names only in the database.
+
+Latent instances keep the names that stock Buildbot gives them.
+"""
 LISTEN_TCP = _TCP.hook(Use.SUPERVISED, "startListening()")
 """The socket comes from the supervisor. TLS wraps the factory, so it passes here too."""
 LISTEN_UNIX = _UNIX.hook(Use.SUPERVISED, "startListening()")
-"""The same for a Unix socket."""
+"""A Unix socket comes from the supervisor too."""
 CLOSE_UNIX = _UNIX.hook(Use.SUPERVISED, "connectionLost(reason)")
 """Twisted would delete the socket's file."""
 KEEP_ALIVE = Part("twisted.web.http:HTTPChannel").hook(

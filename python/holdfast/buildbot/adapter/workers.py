@@ -20,11 +20,11 @@ _MACHINE.uses(Use.STANDBY, "state")
 Part("buildbot.worker.local:LocalWorker").uses(Use.STANDBY, "remote_worker")
 
 START_MISSING_TIMER = _WORKER.hook(Use.SHARED, "startMissingTimer()")
-"""Only the active master misses a worker."""
+"""Only the active master reports a missing worker."""
 ATTACH = _CONNECTION.hook(Use.SHARED, "attached(mind)")
-"""Twisted reports the end of a connection only after this, which may wait for the database."""
+"""This method may wait for the database. Twisted reports a closed connection only afterwards."""
 DISCONNECT = _CONNECTION.hook(Use.SHARED, "loseConnection()")
-"""With TLS, it waits for the answer of a worker that may be gone."""
+"""With TLS, Buildbot waits for the answer of a worker that may be gone."""
 START_INSTANCE = _LATENT.hook(Use.STANDBY, "start_instance(build)")
 """An instance is recorded before it starts, so that an heir can remove it."""
 STOP_MACHINE = _MACHINE.hook(Use.STANDBY, "stop_machine()")

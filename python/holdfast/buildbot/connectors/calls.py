@@ -25,14 +25,14 @@ Res = TypeVar("Res", bound=Message)
 
 
 class Calls:
-    """Calls of one client with the same time-out, as Deferreds.
+    """Calls of one client with the same timeout, as Deferreds.
 
     They fire on the thread of Twisted's own reactor, not of ``master.reactor``: Buildbot's tests
     use a fake one, which would fire them on the client's thread.
 
     Args:
         client: makes the calls; belongs to the caller.
-        deadline: the time-out of a call, in seconds.
+        deadline: the timeout of a call, in seconds.
     """
 
     def __init__(self, client: Client, deadline: float) -> None:

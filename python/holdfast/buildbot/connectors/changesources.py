@@ -39,7 +39,7 @@ class ChangeSourcesConnector:
     Args:
         stock: Buildbot's own connector, which still assigns ids.
         client: makes the calls; belongs to the caller.
-        deadline: the time-out of a call to the cluster, in seconds.
+        deadline: the timeout of a call to the cluster, in seconds.
         claims: claims and releases change sources. None: claims have no lease, as in Buildbot.
 
     All methods are for the reactor's thread. Methods that read raise

@@ -72,7 +72,7 @@ class StateConnector:
     Args:
         stock: Buildbot's own connector, which still assigns ids.
         client: makes the calls; belongs to the caller.
-        deadline: the time-out of a call to the cluster, in seconds.
+        deadline: the timeout of a call to the cluster, in seconds.
 
     All methods except ``thd…`` are for the reactor's thread. Besides Buildbot's own exceptions,
     they raise :class:`holdfast.errors.HoldfastError` if the cluster refuses a call or does not

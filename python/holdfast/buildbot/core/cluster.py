@@ -1,4 +1,4 @@
-"""The plug-in's own calls to the cluster, as Deferreds.
+"""The plugin's own calls to the cluster, as Deferreds.
 
 They do not block the reactor. Calls that delay a start, a stop or a poll have a deadline of a few
 seconds. A thread of the client library renews the lease.
@@ -46,9 +46,9 @@ T = TypeVar("T")
 START_S = 4.0
 """The longest time that a start waits for the cluster, in seconds."""
 DEADLINE_S = 5.0
-"""Time-out of most calls, in seconds: longer than an election."""
+"""Timeout of most calls, in seconds: longer than an election."""
 BRIEF_S = 1.0
-"""Time-out of calls that are not essential, in seconds."""
+"""Timeout of calls that are not essential, in seconds."""
 RETRY_S = 0.1
 """Pause after a failed call, in seconds. The call itself has already waited."""
 INSTANCE_FILE = "holdfast-instance"
@@ -59,12 +59,12 @@ WHO_KEY = "who"
 STATUS_KEY = "status"
 """The key for a master's layout and what is running on it."""
 IDLE_KEY = "idle"
-"""The key for the reason why a master claims no change source; otherwise absent."""
+"""The key that says why a master claims no change source. Absent if the master claims normally."""
 
 
 @dataclass(frozen=True)
 class ClusterSettings:
-    """The arguments of the plug-in; see :class:`holdfast.buildbot.Holdfast`."""
+    """The arguments of the plugin; see :class:`holdfast.buildbot.Holdfast`."""
 
     endpoints: str | Sequence[str] | None = None
     namespace: str | None = None
@@ -82,7 +82,7 @@ class ClusterSettings:
 
 
 class Plugin:
-    """Marks the plug-in among the services of a configuration."""
+    """Marks the plugin among the services of a configuration."""
 
     everywhere: frozenset[str] = frozenset()
     """The services that also run on a standby."""
@@ -110,7 +110,7 @@ class Plugin:
 
 
 def plugins_in(config: Any) -> list[Plugin]:
-    """Returns the plug-in of a configuration, if it has one."""
+    """Returns the plugin of a configuration, if it has one."""
     return [one for one in config.services.values() if isinstance(one, Plugin)]
 
 
@@ -118,7 +118,7 @@ class Cluster:
     """The cluster, as used by one master.
 
     Args:
-        settings: the plug-in's settings.
+        settings: the plugin's settings.
         master: the master; its reactor, name and directory are used.
 
     Methods raise the exceptions of the client's operations.

@@ -61,12 +61,13 @@ class Walk:
     def __init__(self, mask: Mask = str) -> None:
         self._mask = mask
         self._seen: dict[int, tuple[str, Any]] = {}
-        """Keeps the objects, so that their ids are not used again."""
+        """Keeps the visited objects alive, so that Python does not reuse their ids."""
 
     def through(self, root: Any, name: str = "") -> Iterator[Any]:
         """Yields an object and its parts.
 
-        A text stands for one that was visited before: the name of its root, and its place there.
+        An object that was visited before is replaced by a text: the name of its root, and its
+        position there.
         """
         stack, first = [root], len(self._seen)
         while stack:

@@ -1,4 +1,4 @@
-"""The plug-in's lines in Buildbot's log, which are marked ``[holdfast]``."""
+"""The plugin's lines in Buildbot's log, which are marked ``[holdfast]``."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ class Withheld(Exception):
 
 
 class Outage(enum.Enum):
-    """Why a call has failed that may succeed later."""
+    """The cause of a database failure after which the same call may succeed."""
 
     UNREACHABLE = enum.auto()
     """The connection is lost or refused."""
@@ -34,7 +34,7 @@ class Outage(enum.Enum):
     CONFLICT = enum.auto()
     """The server has rolled the transaction back in favour of another one."""
     DENIED = enum.auto()
-    """The role lacks a right."""
+    """The database user lacks a privilege."""
     TIME_OUT = enum.auto()
     """The statement ran, or waited for a lock, for too long."""
     OTHER = enum.auto()
@@ -71,7 +71,7 @@ _SQLITE_STATEMENT = (
     "no such function",
     "integer overflow",
 )
-"""The beginnings of SQLite's messages. Python has its codes only from version 3.11 on."""
+"""The beginnings of SQLite's messages. Python has SQLite's codes only from version 3.11 on."""
 
 
 def outage_of(error: BaseException | None) -> Outage | None:
@@ -114,7 +114,7 @@ def blame_database(error: BaseException) -> BaseException:
 
 
 def is_of_database(error: BaseException | None) -> bool:
-    """Whether an error is that of the master's database. A site's code may use other ones."""
+    """Whether an error comes from the master's database. A site's code may use other databases."""
     if isinstance(error, FirstError):
         return is_of_database(error.subFailure.value)
     return hasattr(error, _BLAMED)

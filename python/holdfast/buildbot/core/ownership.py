@@ -60,7 +60,7 @@ class _Wish:
     def __init__(self, source: str) -> None:
         self.source = source
         self.waiting: defer.Deferred[None] | None = None
-        """Cancelling it leaves the queue."""
+        """The wait for the claim. Cancelling the wait leaves the queue."""
         self.claim: Claim | None = None
         self.answered: defer.Deferred[None] | None = None
         """Fires with the cluster's first answer, if a caller waits for it."""

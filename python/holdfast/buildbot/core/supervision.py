@@ -1,4 +1,4 @@
-"""What the plug-in needs of ``holdfast-buildbot``, in a master that this command has started.
+"""What the plugin needs of ``holdfast-buildbot``, in a master that this command has started.
 
 Masters of one directory are *twins*. The supervisor knows which of them live, so neither beats nor
 leases decide that, and it kills a twin that is stopped or hung.
@@ -13,23 +13,26 @@ if TYPE_CHECKING:
 
 
 class Standing(NamedTuple):
-    """A configured master's part in the site."""
+    """The role and state of a configured master."""
 
     role: str
     is_ready: bool
     is_stopping: bool
-    """Whether it is about to exit, and takes no more requests."""
+    """Whether the master is about to exit, and takes no more requests."""
     is_leaving: bool
-    """Whether it will exit, perhaps after its builds."""
+    """Whether the master will exit, perhaps after its builds."""
     has_claim: bool
-    """Whether the role is this master's. Its services start before it counts as active."""
+    """Whether this master holds the role.
+
+    It counts as active only after its services have started.
+    """
     has_rival: bool
     """Whether a living master of another directory has the role."""
     configuration: str | None
-    """The digest of its configuration."""
+    """The digest of the master's configuration."""
     warnings: list[str]
     has_machines: bool
-    """Whether it has a latent instance or machine, which would outlive it."""
+    """Whether the master has a latent instance or machine, which would keep running without it."""
     starting_services: list[str]
     failed_services: dict[str, BaseException]
 
@@ -38,11 +41,11 @@ class Supervision(Protocol):
     """The supervisor, as one master sees it."""
 
     epoch: str
-    """This master's."""
+    """This master's epoch."""
     home: str
     """Buildbot's own name for the master: its host and directory."""
     instance_file: str
-    """Takes the place of the file that a master keeps in its directory."""
+    """Replaces the instance file that an unsupervised master keeps in its directory."""
     watchdog_s: float
     """The default of ``watchdog``."""
 
@@ -59,7 +62,7 @@ class Supervision(Protocol):
         """Whether a name in Buildbot's database belongs to a master that a supervisor ran."""
 
     def follow(self, standing: Standing) -> None:
-        """Accepts connections or stops that, and tells the supervisor."""
+        """Starts or stops accepting connections, and reports to the supervisor."""
 
     async def finish_requests(self) -> None:
-        """Stops accepting connections for good, and waits for the hooks in hand."""
+        """Stops accepting connections permanently, and waits for the hooks in progress."""

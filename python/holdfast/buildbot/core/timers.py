@@ -1,7 +1,7 @@
 """Timers that ignore the wall clock.
 
-Twisted's timers follow it. Setting it forward would end every time-out at once, and setting it back
-would halt the plug-in's loops, and with them each take-over.
+Twisted's timers follow the wall clock. Setting the clock forward would end every timeout at once,
+and setting it back would halt the plugin's loops, and with them each takeover.
 """
 
 from __future__ import annotations
@@ -16,11 +16,14 @@ from twisted.internet.base import ReactorBase
 STEP_S = 0.5
 """A smaller step of the wall clock is ignored, in seconds."""
 LOOK_S = 1.0
-"""How soon a step back is noticed, in seconds."""
+"""How soon a backward step of the wall clock is noticed, in seconds."""
 
 
 def steady(reactor: Any) -> Any:
-    """Returns a clock for ``deferLater`` and ``addTimeout``. A simulated one stays as it is."""
+    """Returns a clock for ``deferLater`` and ``addTimeout``.
+
+    A simulated clock is returned unchanged.
+    """
     return _of(reactor) if isinstance(reactor, ReactorBase) else reactor
 
 
@@ -30,11 +33,11 @@ class SteadyClock:
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
         self.pending: dict[_Timer, Any] = {}
-        """Each timer, with that of the reactor."""
+        """The pending timers, each with the reactor's timer that implements it."""
         self._offset = reactor.seconds() - self.seconds()
 
     def seconds(self) -> float:
-        """Returns a time that only serves for differences."""
+        """Returns a monotonic time, which is only meaningful in differences."""
         return time.monotonic()
 
     def callLater(self, delay: float, function: Callable[..., Any], *args: Any) -> _Timer:  # noqa: N802

@@ -17,7 +17,7 @@ NEWEST = (4, 3, 0)
 
 
 def is_served() -> bool:
-    """Returns whether the plug-in supports the installed version of Buildbot."""
+    """Returns whether the plugin supports the installed version of Buildbot."""
     return is_at_least(OLDEST)
 
 
@@ -44,7 +44,7 @@ def _installed() -> tuple[int, ...] | None:
 
 
 class Unserved(BuildbotService):
-    """Replaces the plug-in if Buildbot is too old, so that ``checkconfig`` reports one error."""
+    """Replaces the plugin if Buildbot is too old, so that ``checkconfig`` reports one error."""
 
     name = "Holdfast"
 

@@ -21,7 +21,7 @@ SCHEMA = "holdfast.export/v1"
 """The schema name in the header line."""
 
 LINE_BYTES_MAX = 8 << 20
-"""Longest line: the largest value, with each byte escaped as ``\u0000``, plus its names."""
+r"""Longest line: the largest value, with each byte escaped as ``\u0000``, plus its names."""
 
 
 class BadExportError(ValueError):

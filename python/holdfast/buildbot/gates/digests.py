@@ -1,7 +1,7 @@
 """Digests a master's configuration, so that operators see where a standby's differs.
 
 The digests cover builders, workers, schedulers, change sources and services. They leave out what
-rightly differs between masters: their directories, hosts, ports and passwords, and the plug-in.
+rightly differs between masters: their directories, hosts, ports and passwords, and the plugin.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.definitions import Walk, masking
 
 Digests = dict[str, str]
-"""By the name of the part, as users read it."""
+"""The digests of a configuration's parts, by the names that users see."""
 
 VERSION = 2
 """Rises when the same configuration gets other digests. Release 0.4.0 stored no version."""
@@ -44,7 +44,7 @@ def differences(mine: Digests, theirs: Digests) -> str:
 def digests_of(config: Any, salt: str, directory: str, host: str) -> Digests:
     """Digests the configuration of the master in a directory and on a host. Blocks.
 
-    What several parts share counts for the first of them.
+    An object that several parts share is included only in the first part's digest.
     """
     walk, found = Walk(masking(config.workers)), {}
     for its_name, root in _parts(config):

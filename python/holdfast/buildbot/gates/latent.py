@@ -46,7 +46,7 @@ async def describe(worker: Any, build: Any) -> dict[str, Any]:
 
 
 def is_own(worker: Any, instance: dict[str, Any]) -> bool:
-    """Whether Buildbot itself would take the instance for this master's."""
+    """Whether Buildbot itself would treat the instance as belonging to this master."""
     return instance["hash"] is not None and instance["hash"] == getattr(worker, "masterhash", None)
 
 

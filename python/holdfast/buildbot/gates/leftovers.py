@@ -1,9 +1,9 @@
 """Ends the wait for a dead master's commands and latent instances, as soon as they are gone.
 
-A remote PB worker has one connection, and kills its commands when that ends. So its login here
-shows that they are over, or will be after their ``sigtermTime``. A local or msgpack worker lets
-them run on, and a latent one never comes back, so only the removal of its instance counts. All
-other leftovers last for the grace.
+A remote PB worker has one connection, and kills its commands when that connection ends. So its
+login here shows that the commands are over, or will be after their ``sigtermTime``. A local or
+msgpack worker lets them run on, and a latent one never comes back, so only the removal of its
+instance counts. All other leftovers last for the grace.
 """
 
 from __future__ import annotations
@@ -56,11 +56,14 @@ class Leftovers:
         self._forget = forget
         self._has_beaten = has_beaten
         self._removals: dict[tuple[str, str], bool | None] = {}
-        """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
+        """By epoch and worker: whether the instance is known to be gone.
+
+        None during its removal.
+        """
         self._logins: dict[tuple[str, str], float] = {}
         """When the worker of an epoch was first seen here."""
         self._offsets: dict[str, float] = {}
-        """From the layout's clock to this master's, as of the first sight of each leftover."""
+        """The offset from the layout's clock to ours when each leftover was first seen."""
         self._clock = steady(master.reactor)
 
     async def settle(self, leftovers: dict[str, Leftover], now: float, *, is_active: bool) -> bool:

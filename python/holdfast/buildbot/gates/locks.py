@@ -1,4 +1,4 @@
-"""Makes each ``MasterLock`` count what another master holds: a dead one, or during a drain."""
+"""Makes each ``MasterLock`` count the units of a dead master, or of the partner in a drain."""
 
 from __future__ import annotations
 
@@ -32,18 +32,21 @@ class Locks:
         """The locks that have kept a request from starting."""
         self._all: list[Any] = []
         self.foreign: Units = {}
-        """What other masters hold, at most."""
+        """An upper bound on the units that other masters hold."""
         self.has_turn = True
         """Whether this master may enter locks. Two masters take turns during a drain."""
         self.wants_turn = False
         self.on_wish: Callable[[], None] = lambda: None
-        """Called when an entry lacks only the turn."""
+        """Called when a build or step could take a lock, but this master lacks the turn."""
         self._before_turn: dict[int, defer.Deferred[None]] = {}
         """The builds and steps that wait only for the turn, by their ``id``."""
         patches.wrap(master.botmaster, adapter.services.ADD, self._add)
 
     def update(self, foreign: Iterable[Units], *, has_turn: bool) -> bool:
-        """Sets what decides an entry. Returns whether a refused one may now succeed."""
+        """Updates the conditions for taking locks.
+
+        Returns whether a refused attempt may now succeed.
+        """
         before, self.foreign = self.foreign, dict(sum(map(Counter, foreign), Counter[str]()))
         self.has_turn = has_turn
         is_freer = any(self.foreign.get(name, 0) < units for name, units in before.items())
@@ -58,7 +61,7 @@ class Locks:
         return True
 
     def held(self) -> Units:
-        """Returns what this master holds."""
+        """Returns the lock units that this master holds."""
         return {str(one.lockName): _taken(one) for one in self._all if one.owners}
 
     def next_exclusive(self) -> Units:
@@ -103,7 +106,7 @@ class Locks:
         return False
 
     def _fits(self, lock: Any, access: Any) -> bool:
-        """Whether the other masters leave enough of a lock."""
+        """Whether the other masters leave enough units of a lock free."""
         foreign = self.foreign.get(str(lock.lockName), 0) if access.count else 0
         most: int = min(lock.maxCount, EXCLUSIVE)
         return not foreign or foreign + _taken(lock) + _units(access) <= most
@@ -116,7 +119,10 @@ class Locks:
         return self._before_turn.setdefault(id(owner), defer.Deferred())
 
     def _leave(self, lock: Any, leave: Call, owner: Any, access: Any, _woken: Any) -> None:
-        """A step that was woken in vain leaves once for each wait, which Buildbot refuses."""
+        """Lets a step leave the queue more than once, which Buildbot refuses.
+
+        A step that was woken without getting the lock leaves once for each wait.
+        """
         place = adapter.locks.place_of(lock, owner)
         if place is not None:
             leave(owner, access, lock.waiting[place][2])
@@ -125,7 +131,7 @@ class Locks:
 
 
 def units_of(build: Any) -> Units:
-    """Returns what a build holds, with its worker and its current step."""
+    """Returns the lock units that a build holds, with its worker and its current step."""
     step, worker = build.currentStep, build.workerforbuilder.worker
     units: Counter[str] = Counter()
     for owner, locks in (

@@ -1,4 +1,4 @@
-"""Mends faults of Buildbot 4.3.0 with lost workers, which fail-overs and drains make common.
+"""Works around bugs of Buildbot 4.3.0 with lost workers, which failovers and drains make common.
 
 - If a worker leaves while its build is being stored, ``Build.startBuild`` raises. Nothing then ends
   the build or frees its request, and a drain waits for it. A cancel at that moment does the same.
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 @functools.cache
 def install() -> None:
-    """Wraps the methods for good, because a ``HoldfastLock`` may wrap one of them later."""
+    """Wraps the methods permanently, because a ``HoldfastLock`` may wrap one of them later."""
     Patches().wrap(Build, adapter.builds.START, _start_build)
     Patches().wrap(Connection, adapter.workers.ATTACH, _attach)
     Patches().wrap(Connection, adapter.workers.DISCONNECT, _disconnect)

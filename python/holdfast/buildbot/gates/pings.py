@@ -1,4 +1,7 @@
-"""Ends the builds of a stopping master whose workers hang. They have run no step yet."""
+"""Ends a stopping master's builds that wait for a hung worker's ping.
+
+Those builds have run no step yet.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
 ANSWER_S = 10.0
-"""How long a drain waits for the answer to a ping, in seconds. It must retry no healthy build."""
+"""How long a drain waits for the answer to a ping, in seconds.
+
+The time must be long enough that no healthy build is retried.
+"""
 
 
 class Pings:
@@ -24,7 +30,7 @@ class Pings:
         self._since: dict[object, float] = {}
 
     def abort(self, after_s: float = ANSWER_S) -> None:
-        """Aborts the pings that an earlier call has seen so many seconds ago."""
+        """Aborts the pings that an earlier call saw at least the given time ago."""
         now = steady(self._master.reactor).seconds()
         builds = {adapter.builds.ping_of(one): one for one in running_builds(self._master)}
         self._since = {ping: self._since.get(ping, now) for ping in builds if ping is not None}

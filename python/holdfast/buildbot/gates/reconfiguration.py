@@ -1,8 +1,9 @@
 """Keeps a reconfiguration that hangs from holding on to the role, or to a master that stops.
 
-Buildbot holds ``initLock`` for a whole reconfiguration, and sets it no limit. It may be only slow,
-so a drain cancels just the parts that no gate can hold: ``master.cfg``, which has changed nothing
-yet, and the site's services. The rest goes on behind the closed gates. A stop cancels all of it.
+Buildbot holds ``initLock`` for a whole reconfiguration, with no time limit. The reconfiguration may
+be only slow, so a drain cancels just the parts that no gate can hold: ``master.cfg``, which has
+changed nothing yet, and the site's services. The rest goes on behind the closed gates. A stop
+cancels all of it.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ class Reconfiguration:
         self._master = master
         self._clock = steady(master.reactor)
         self._began = math.inf
-        """When it got ``initLock``. If it is cancelled earlier, it frees another holder's lock."""
+        """When the reconfiguration got ``initLock``.
+
+        Cancelling it before then would release the lock of another holder.
+        """
         self._whole: defer.Deferred[Any] | None = None
         self._of_services: defer.Deferred[Any] | None = None
         self._is_applying = False
@@ -55,44 +59,47 @@ class Reconfiguration:
 
     @property
     def is_running(self) -> bool:
-        """Whether one holds ``initLock``, or waits for it."""
+        """Whether a reconfiguration holds ``initLock``, or waits for that lock."""
         return self._whole is not None
 
     @property
     def is_overdue(self) -> bool:
-        """Whether one has had its time."""
+        """Whether a reconfiguration has run for :data:`OVERDUE_S`."""
         return self._age_s() >= OVERDUE_S
 
     @property
     def was_cancelled(self) -> bool:
-        """Whether this master has ever cancelled one, whose work may still hang."""
+        """Whether this master has ever cancelled a reconfiguration, whose work may still hang."""
         return self._cancelled_at > -math.inf
 
     def warnings(self) -> list[str]:
-        """Says what operators wait for."""
+        """Returns a warning for operators if a reconfiguration is slow or hangs."""
         if self.is_running and self._began <= self._cancelled_at:
             return ["a reconfiguration hangs and cannot be cancelled; only a kill ends the wait"]
         is_long = self._age_s() >= WARNING_S
         return [f"a reconfiguration has not ended within {WARNING_S:g} s"] if is_long else []
 
     def give_way(self) -> bool:
-        """Cancels what a drain cannot leave running. Returns whether the drain may begin now."""
+        """Cancels the parts that a drain cannot leave running.
+
+        Returns whether the drain may begin now.
+        """
         self._cancel(self._of_services if self._is_applying else self._whole)
         return self._of_services is None
 
     def cancel(self) -> None:
-        """Cancels the whole of an overdue one."""
+        """Cancels an overdue reconfiguration completely."""
         self._cancel(self._whole)
 
     async def stop(self) -> None:
-        """Returns when none runs, and refuses further ones."""
+        """Waits until no reconfiguration runs, and refuses further ones."""
         self._is_stopping = True
         while self.is_running:
             self.cancel()
             await wait_until(self._master.reactor, lambda: not self.is_running, AGAIN_S)
 
     def leave(self) -> None:
-        """Makes sure that a master exits whose services have all stopped."""
+        """Makes sure that the master exits once all its services have stopped."""
         if self.was_cancelled:
             # Twisted joins its threads, and one of them may still hang in the site's code.
             timer = threading.Timer(THREADS_S, end_process, (self._master, 0))

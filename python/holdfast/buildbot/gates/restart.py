@@ -57,7 +57,7 @@ async def stop(service: Any) -> None:
 
 
 def _hang_up(bot: Any) -> list[Any]:
-    """Ends a bot's connections for good; returns the child services that belong to them."""
+    """Ends a bot's connections permanently; returns the child services that belong to them."""
     spent = []
     for client in bot:
         for factory in getattr(client, "args", ()):

@@ -1,8 +1,8 @@
 """Runs the site's bots and other services only on the active master.
 
 Buildbot's schedulers and change sources wait for their claims, and its reporters get each event
-once, so they start on every master. One with the site's own ``startService`` may begin its work
-there, so it is *gated* like a bot.
+once, so they start on every master. A service with the site's own ``startService`` may begin its
+work there, so it is *gated* like a bot.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ if TYPE_CHECKING:
 
 START_S = 10.0
 STOP_S = 1.0
-"""How long a change of the role waits for the services, in seconds. They go on afterwards."""
+"""How long a change of the role waits for the services, in seconds.
+
+Slower services are not interrupted.
+"""
 
 
 class Services:
@@ -65,7 +68,10 @@ class Services:
         return is_gated and not ITriggerableScheduler.providedBy(service)
 
     async def open(self) -> None:
-        """Starts them. Sources go last, because the others must not miss their first change."""
+        """Starts the gated services.
+
+        Change sources start last, so that the other services do not miss the first change.
+        """
         for group in self._groups:
             group.phase = _Phase.OPEN
         for group in self._groups:
@@ -81,7 +87,7 @@ class Services:
         await self._stop(_Phase.DRAINING)
 
     async def close(self) -> None:
-        """Stops them."""
+        """Stops the gated services."""
         await self._stop(_Phase.CLOSED)
 
     async def _stop(self, phase: _Phase) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 Units = dict[str, int]
-"""The units that are taken of each ``MasterLock``, by its name."""
+"""The units in use of each ``MasterLock``, by the lock's name."""
 EXCLUSIVE = 1 << 128
 """The units of an exclusive access."""
 

@@ -1,4 +1,4 @@
-"""Names the workers that are connected, and that no builder has. Buildbot shows them as healthy."""
+"""Finds workers that are connected but attached to no builder. Buildbot shows them as healthy."""
 
 from __future__ import annotations
 
@@ -20,10 +20,13 @@ class Unusable:
         self._master = master
         self._clock = clock
         self._since: dict[Any, float] = {}
-        """By connection."""
+        """When each connection was first found unusable."""
 
     def warnings(self) -> list[str]:
-        """Returns a sentence, if there are any. ``holdfast-site check`` looks for its beginning."""
+        """Returns a warning if any worker is unusable.
+
+        ``holdfast-site check`` matches the beginning of its text.
+        """
         now, master = self._clock(), self._master
         found = [
             one

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 ARRIVAL_S = 0.3
 """How long a request may take to follow its connection, in seconds."""
 ANSWER_S = 10.0
-"""How long a stop waits for the requests in hand, in seconds."""
+"""How long a stop waits for the requests in progress, in seconds."""
 
 
 async def close(master: BuildMaster) -> None:
@@ -48,7 +48,7 @@ async def answered(reactor: Any) -> None:
 
 
 def _accept_the_rest(port: Any) -> None:
-    """Twisted closes a port in a later turn, which resets the connections that wait there."""
+    """Accepts the waiting connections, which Twisted would reset when it closes the port."""
     port.doRead()
     # Only Linux can end the listening in this way.
     with contextlib.suppress(OSError):

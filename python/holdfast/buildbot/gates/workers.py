@@ -39,7 +39,10 @@ class Workers:
         patches.wrap(master.machine_manager, adapter.services.ADD, self._add_machine)
 
     async def read_pauses(self) -> None:
-        """Buildbot reads them only at its start, and this master may have missed a message."""
+        """Reads which workers are paused.
+
+        Buildbot reads that only at its start, and this master may have missed a message.
+        """
         stored = await self._master.db.workers.getWorkers(paused=True)
         reasons = {one.id: one.pause_reason for one in stored}
         for worker in self._master.workers:
@@ -56,7 +59,7 @@ class Workers:
                 self._start_local(worker)
 
     def close(self) -> None:
-        """Leaves missing workers to the next master."""
+        """Leaves it to the next master to report missing workers."""
         self._is_open = False
         for worker in self._master.workers:
             if not latent.is_latent(worker):
@@ -83,11 +86,14 @@ class Workers:
         return bool(self.machines()) or any(map(latent.has_instance, self._master.workers))
 
     def siblings(self) -> list[int]:
-        """Returns the ids of those machines' workers."""
+        """Returns the ids of the workers on the latent machines that this master has started."""
         return [one.workerid for machine in self.machines() for one in machine.workers]
 
     def release_idle(self, needed: Collection[str]) -> None:
-        """Lets the other idle workers go. The distributor must not be choosing one meanwhile."""
+        """Disconnects the idle workers, except those in ``needed``.
+
+        The distributor must not be choosing a worker meanwhile.
+        """
         for worker in (one for one in self.kept() if one.name not in needed):
             # A login that is cut off slows down all later ones of that worker.
             is_logging_in = adapter.workers.is_logging_in(worker)

@@ -48,7 +48,7 @@ class Need:
 
     @property
     def is_exclusive(self) -> bool:
-        """Whether it takes the whole lock."""
+        """Whether the access takes the whole lock."""
         return self.weight == self.capacity
 
 
@@ -60,7 +60,7 @@ def label_of(build: Any, step: Any | None) -> str:
 
 
 class LockCluster(Cluster):
-    """The cluster, as used for locks. Closing it frees them."""
+    """The cluster, as used for locks. Closing it frees the locks."""
 
     def end(self) -> Future[None]:
         """Frees all locks and leaves all queues, from any thread. Later calls reconnect."""

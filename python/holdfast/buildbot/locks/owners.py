@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def without_plugin(name: str) -> str:
-    """The error for a lock on a master without the plug-in."""
+    """The error for a lock on a master without the plugin."""
     return f"util.HoldfastLock({name!r}) needs util.Holdfast(…) in c['services']"
 
 

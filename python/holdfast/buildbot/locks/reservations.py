@@ -129,7 +129,7 @@ class Reservations:
     async def review(self) -> None:
         """Requests a pass for each builder that may no longer need its reservation.
 
-        Buildbot runs none when a request is cancelled or a worker leaves. A pass makes several
+        Buildbot runs no pass when a request is cancelled or a worker leaves. A pass makes several
         queries for each waiting request, so only one request is checked here.
         """
         stale, waiting = set(), set()

@@ -1,6 +1,6 @@
 """The lock-related state of one master.
 
-Locks use a separate client, because builds outlive a reconfiguration that replaces the plug-in's
+Locks use a separate client, because builds outlive a reconfiguration that replaces the plugin's
 layout. A lock stays with the client that acquired it.
 """
 
@@ -32,7 +32,7 @@ _NAME = "holdfast-locks"
 
 
 def plugin_of(config: Any) -> Holdfast | None:
-    """Returns the plug-in of a configuration."""
+    """Returns the plugin of a configuration."""
     return next((one for one in config.services.values() if isinstance(one, Holdfast)), None)
 
 
@@ -74,11 +74,11 @@ class LockService(ReconfigurableServiceMixin, SharedService):
             service.reconfigServiceWithBuildbotConfig(master.config)
 
     def has_cluster(self) -> bool:
-        """Whether the plug-in is or was configured. Running builds may still need locks."""
+        """Whether the plugin is or was configured. Running builds may still need locks."""
         return bool(self._clusters)
 
     def reconfigServiceWithBuildbotConfig(self, new_config: Any) -> None:  # noqa: N802
-        """Applies the plug-in's settings to all locks that are not held yet."""
+        """Applies the plugin's settings to all locks that are not held yet."""
         plugin = plugin_of(new_config)
         if plugin is None or plugin.settings() == self._settings:
             return

@@ -3,7 +3,7 @@
 The locks are taken in name order. That alone does not prevent deadlocks, because the holder of a
 later lock may have a step, or a triggered build, that needs an earlier lock. So when the next lock
 takes too long, a ticket releases the locks it holds and keeps only its place in that lock's queue.
-The time-out grows each time, so the ticket gets all its locks even if each is always busy.
+The timeout grows each time, so the ticket gets all its locks even if each is always busy.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 PATIENCE_S = 2.0
 """How long a ticket initially holds locks while it waits for a later lock, in seconds."""
 GROWTH = 4
-"""The factor by which that time grows. After five rounds it exceeds half an hour."""
+"""The factor by which :data:`PATIENCE_S` grows. After five rounds it exceeds half an hour."""
 OUT_OF_ORDER_S = 1.0
 """How long a ticket holds locks while it waits for an earlier lock. Every cycle of tickets contains
 such a wait, so this time never grows."""
@@ -66,9 +66,9 @@ class Ticket:
         self._listener: Callable[[], None] = lambda: None
         self._running: list[defer.Deferred[Any]] = []
         self.is_held = False
-        """Whether it has all locks, and has not lost one."""
+        """Whether the ticket holds all its locks, and has lost none."""
         self.loss: str | None = None
-        """Which lock it has lost, and why."""
+        """Which lock the ticket has lost, and why."""
 
     def acquire(self, label: str, listener: Callable[[], None]) -> None:
         """Acquires the locks under this label, keeping any that it already holds.

@@ -1,7 +1,7 @@
 """Forwards a poll request, such as from ``/change_hook/poller``, to the change source's owner.
 
 Buildbot calls ``force()`` on the master that receives the request, and an inactive poller ignores
-the call. With the plug-in, the call writes the request to the cluster instead, in an object with
+the call. With the plugin, the call writes the request to the cluster instead, in an object with
 one key per change source. All masters watch that object. The master on which the change source is
 active polls, and replaces the request with null unless a newer one has arrived.
 

@@ -60,7 +60,7 @@ class _Times:
     written_at: float = -math.inf
     object_id: int | None = None
     failures: int = 0
-    """The polls that have failed on this master since its last success or hand-over."""
+    """The polls that have failed on this master since its last success or handover."""
     unwritten_failures: int = 0
     error: str = ""
     handed_over_at: float = -math.inf
@@ -126,7 +126,7 @@ class PollTimes:
         return times.failures >= FAILURES_MAX and is_due
 
     def moving(self, service: Any) -> None:
-        """Records that this master follows :meth:`should_move`."""
+        """Records that this master gives up the source because of :meth:`should_move`."""
         note(f"{service.name!r} is given up, so that another master tries to poll")
         times = self._of(service)
         times.failures, times.handed_over_at = 0, self._clock.seconds()
@@ -252,7 +252,7 @@ class PollTimes:
 
 
 def failure_of(error: BaseException | None) -> str | None:
-    """Describes the error of a poll. None if the plug-in or the database has ended the poll."""
+    """Describes the error of a poll. None if the plugin or the database has ended the poll."""
     if not is_sites_error(error) or isinstance(error, (HoldfastError, defer.CancelledError)):
         return None
     return f"the poll raised {type(error).__name__}"

@@ -63,7 +63,7 @@ class Poller:
             self._patches.wrap(service, adapter.pollers.POLL, self._poll)
 
     def take_failure(self) -> str | None:
-        """Returns why the last poll has failed, if Buildbot has only logged that; once."""
+        """Returns and clears the cause of a failed poll that Buildbot has only logged."""
         failure, self._failure = self._failure, None
         return failure
 
@@ -166,9 +166,12 @@ class _Git(Poller):
         self._tips: dict[str, str] = {}
         """The value of ``lastRev`` for which the ancestors are stored."""
         self._moved: dict[str, None] = {}
-        """The branches that have moved since then."""
+        """The branches that have moved since the ancestors were stored."""
         self._stand_ins: dict[str, list[str]] | None = None
-        """For the running poll, by branch. None until a branch has new commits."""
+        """The stand-in commits of the running poll, by branch.
+
+        None until a branch has new commits.
+        """
         self._patches.wrap(service, adapter.pollers.GIT_BRANCH, self._process_branch)
         self._patches.wrap(service, adapter.pollers.GIT_RECONFIGURE, self._keep_last)
         self._patches.wrap(service, adapter.pollers.GIT_COMMAND, self._run_git)
@@ -305,7 +308,7 @@ class _Mercurial(Poller):
         return str(node)
 
     async def _translate(self, branch: str, number: str) -> None:
-        """Replaces a revision number that was stored without the plug-in and is valid here."""
+        """Replaces a revision number that was stored without the plugin and is valid here."""
         found = await self._list(f"present({number})")
         if found:
             await adapter.pollers.hg_set_last(self.service, branch, found[0][1])

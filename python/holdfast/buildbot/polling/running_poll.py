@@ -19,7 +19,10 @@ clone, which the next poll can use."""
 
 
 class RunningPoll:
-    """One poll. ``cancelled`` is called before it is cancelled, and must refuse its progress."""
+    """One poll.
+
+    ``cancelled`` is called before the poll is cancelled, and must refuse the poll's progress.
+    """
 
     def __init__(self, service: ClusteredBuildbotService, cancelled: Callable[[], None]) -> None:
         self._name = service.name

@@ -113,7 +113,11 @@ class Changes:
         return added
 
     async def _load_marks(self, poll: Poll) -> None:
-        """A failure breaks a running poll. A listener waits, because nothing would restart it."""
+        """Loads the marks.
+
+        A failure breaks a running poll. A listening source waits instead, because nothing would
+        restart it.
+        """
         while True:
             try:
                 await poll.marks.load(poll.claim)

@@ -1,7 +1,7 @@
 """Gives up the change sources of a stopping master, which would not build their changes.
 
 A poller is always given up, because its next owner finds what has happened meanwhile. A source that
-listens would lose that, so it stays until another master waits for it.
+listens would miss those events, so it stays until another master waits for it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class CleanStop:
         self._give_up = give_up
         self._left: set[str] = set()
         self._kept: set[str] = set()
-        """The sources that listen on. They claim again if the lease is lost."""
+        """The sources that keep listening. They claim again if the lease is lost."""
 
     def refuses(self, source: str) -> bool:
         """Whether a change source must not claim now. It is woken if the stop is cancelled."""
@@ -43,7 +43,7 @@ class CleanStop:
         return source in self._left
 
     async def look(self) -> None:
-        """Gives up what is due, or claims again. Call it regularly."""
+        """Gives up the sources that are due, or claims them again. Call it regularly."""
         if not self._is_stopping():
             left, self._left, self._kept = self._left, set(), set()
             for source in left & self._guards.keys():

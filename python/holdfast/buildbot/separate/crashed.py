@@ -17,8 +17,9 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
 USE_MAX_S = 86_400
-"""A master's requests rest once the database was used without it for longer, in seconds. Stock
-Buildbot never builds them, and they might deploy something that is long outdated."""
+"""A master's requests stay unbuilt if the database was used without it for this many seconds. Stock
+Buildbot never builds them, and they might deploy something that is long outdated.
+"""
 RECENT_S = 600
 """Use within so many seconds of now, or of the last heartbeat, may border on a downtime."""
 LISTED_MAX = 100

@@ -1,7 +1,7 @@
 """Watches the master's own database: whether it answers, and whether other masters use it.
 
 Holdfast is for masters with one database each. On a shared database, Buildbot itself distributes
-change sources and schedulers among the masters, and the plug-in must not interfere. And a master
+change sources and schedulers among the masters, and the plugin must not interfere. And a master
 whose database does not answer cannot add changes, so another master has to poll.
 
 Another master *uses* the database if its row is marked active and its ``last_active`` advances.
@@ -9,7 +9,7 @@ Buildbot updates it every minute. Clocks are not compared. The row of a crashed 
 and does not advance.
 
 The change sources that this master owns in the cluster are also claimed in Buildbot's own table. So
-a master without the plug-in that starts on the same database does not poll them before this master
+a master without the plugin that starts on the same database does not poll them before this master
 has noticed it.
 """
 

@@ -120,11 +120,11 @@ class Guard:
 
     @property
     def is_poller(self) -> bool:
-        """Whether it only polls. Any other source may listen."""
+        """Whether the change source only polls. Any other source may listen."""
         return isinstance(self.service, ReconfigurablePollingChangeSource)
 
     async def is_awaited(self) -> bool:
-        """Whether this master owns the change source, and another one is known to wait for it."""
+        """Whether this master owns the source, and another master is known to wait for it."""
         claim = self._claim_of()
         return claim is not None and await self._layout.has_waiters(claim) and claim.is_live()
 

@@ -1,10 +1,10 @@
 """Copies of the cluster's values in the master's own database.
 
-They are stored as Buildbot's own state. So Buildbot continues from them when the plug-in is
-removed, and the cluster starts from them when the plug-in is added.
+They are stored as Buildbot's own state. So Buildbot continues from them when the plugin is
+removed, and the cluster starts from them when the plugin is added.
 
 For each copy, the database also records which write of the cluster it comes from. This
-distinguishes a value that Buildbot has changed without the plug-in from a copy that is only out of
+distinguishes a value that Buildbot has changed without the plugin from a copy that is only out of
 date.
 """
 

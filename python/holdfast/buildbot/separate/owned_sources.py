@@ -21,7 +21,7 @@ class OwnedSources(ChangeSourcesConnector):
     Args:
         stock: Buildbot's own connector.
         client: makes the calls; belongs to the caller.
-        deadline: the time-out of a call to the cluster, in seconds.
+        deadline: the timeout of a call to the cluster, in seconds.
         claims: claims and releases change sources for this master.
         master_name: the name of this master in the cluster.
         owned: returns the names of the change sources that this master owns now.

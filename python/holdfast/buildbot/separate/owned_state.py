@@ -62,7 +62,7 @@ class OwnedState(StateConnector):
     Args:
         stock: Buildbot's own connector.
         client: makes the calls; belongs to the caller.
-        deadline: the time-out of a call to the cluster, in seconds.
+        deadline: the timeout of a call to the cluster, in seconds.
         claim_of: returns the live claim on a change source, by name.
         is_away: returns whether the cluster is known not to answer.
 
@@ -262,7 +262,7 @@ class OwnedState(StateConnector):
         return await here()
 
     def _changed_here(self, objectid: int, key: str) -> None:
-        """Treats a value as changed without the plug-in, and writes it to the cluster later."""
+        """Treats a value as changed without the plugin, and writes it to the cluster later."""
         self._begun.discard((objectid, key))
         self._mirror.changed(objectid, key)
         self._unsent.add((objectid, key))

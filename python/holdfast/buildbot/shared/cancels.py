@@ -19,7 +19,7 @@ _CANCEL = ("control", "buildrequests", None, "cancel")
 
 
 def only_own(master: BuildMaster, consume: Consumer, filter_: tuple[str | None, ...]) -> Consumer:
-    """Wraps the botmaster's consumer of cancels, and returns any other one as it is."""
+    """Wraps the botmaster's consumer of cancels, and returns any other consumer unchanged."""
 
     async def unless_foreign(key: tuple[str, ...], message: Any) -> None:
         request = await master.db.buildrequests.getBuildRequest(int(key[2]))

@@ -40,7 +40,7 @@ class Link:
 
     Args:
         master: the master.
-        settings: the plug-in's settings.
+        settings: the plugin's settings.
         site: identifies the database.
         epoch: this master's epoch.
         senders: knows the other masters of the database.
@@ -96,7 +96,7 @@ class Link:
 
     @property
     def is_hung(self) -> bool:
-        """Whether the watchdog has given the reactor up."""
+        """Whether the watchdog considers the reactor hung."""
         return self._watchdog.is_biting
 
     def suspend(self, why: str) -> None:

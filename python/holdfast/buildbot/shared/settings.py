@@ -15,7 +15,7 @@ _PLUGIN = "util.Holdfast(…, database='shared') in c['services']"
 
 
 def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
-    """Yields an error for each setting of a master that does not fit the plug-in's layout."""
+    """Yields an error for each setting of a master that does not fit the plugin's layout."""
     mq = config.mq.get("type")
     for plugin in plugins_in(config):
         if is_shared or plugin.settings().standby:

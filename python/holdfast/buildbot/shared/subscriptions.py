@@ -55,7 +55,7 @@ def install(
 
 
 async def resubscribe_reporters(master: BuildMaster) -> None:
-    """Resubscribes the running reporters after the plug-in was added or removed."""
+    """Resubscribes the running reporters after the plugin was added or removed."""
     for reporter in master.service_manager:
         if isinstance(reporter, ReporterBase):
             consume = adapter.messages.consumer_of(reporter)

@@ -1,6 +1,6 @@
 """The part of ``holdfast-buildbot`` that runs inside each master.
 
-It runs the site's ``buildbot.tac`` under twistd, as ``buildbot start`` does, and adds the plug-in.
+It runs the site's ``buildbot.tac`` under twistd, as ``buildbot start`` does, and adds the plugin.
 """
 
 from __future__ import annotations

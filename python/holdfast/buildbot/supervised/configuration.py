@@ -1,4 +1,4 @@
-"""Adds the plug-in to a loaded ``master.cfg``, with the settings of ``holdfast.cfg``."""
+"""Adds the plugin to a loaded ``master.cfg``, with the settings of ``holdfast.cfg``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _NAMES = set(inspect.signature(Holdfast.checkConfig).parameters) - {"self"}
 
 
 def with_plugin(site: dict[str, Any], supervision: Supervision) -> dict[str, Any]:
-    """Returns a copy of ``BuildmasterConfig`` that has the plug-in and its message queue.
+    """Returns a copy of ``BuildmasterConfig`` that has the plugin and its message queue.
 
     Raises:
         ConfigErrors: the settings are wrong, or contradict the supervisor.
@@ -66,7 +66,10 @@ def _arguments(plugin: Holdfast) -> dict[str, Any]:
 
 
 def _from_environment() -> dict[str, Any]:
-    """Only the site's own ``util.Holdfast(…)`` may find its cluster there."""
+    """Returns the cluster settings in the environment.
+
+    They apply only to the site's own ``util.Holdfast(…)``.
+    """
     names = {"endpoints": "HOLDFAST_ENDPOINTS", "credential": "HOLDFAST_CREDENTIAL"}
     return {name: os.environ.get(variable) or None for name, variable in names.items()}
 
@@ -93,7 +96,7 @@ def _read(site: dict[str, Any]) -> dict[str, Any]:
 
 
 def _annotated(source: bytes) -> set[str]:
-    """Python takes ``name: value`` for the name's type."""
+    """Returns the names written as ``name: value``, which Python reads as type annotations."""
     targets = (one.target for one in ast.parse(source).body if isinstance(one, ast.AnnAssign))
     return {one.id for one in targets if isinstance(one, ast.Name) and one.id[0] != "_"}
 

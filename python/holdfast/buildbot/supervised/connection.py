@@ -74,7 +74,7 @@ class Connection:
             self._reports.send(replace(self.report, is_hung=self._is_hung()))
 
     def borrow(self, name: str, mode: int, needed: Collection[str]) -> socket.socket:
-        """Returns a listening socket. Blocks. ``needed`` are the others that this master uses.
+        """Returns a listening socket. Blocks. ``needed`` are this master's other sockets.
 
         Raises:
             OSError: the address cannot be used.

@@ -1,7 +1,7 @@
 """Finds living masters with this master's name, before the first master of a site joins.
 
-It would take them for dead, because its supervisor has the directory's lock. But the name is only
-a host and a path, and a deploy may have put another directory in that place.
+The first master would treat them as dead, because its supervisor has the directory's lock. But the
+name is only a host and a path, and a deploy may have put another directory in that place.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ if TYPE_CHECKING:
     from holdfast.buildbot.core.supervision import Supervision
 
 ANSWER_S = 2.5
-"""Five beats, in seconds. Only a start after a power cut waits for them in vain."""
+"""How long to wait for an answer, in seconds: five beats.
+
+Only a start after a power cut waits the whole time.
+"""
 
 
 async def are_alive(master: BuildMaster, me: Supervision) -> bool:

@@ -26,7 +26,10 @@ Event = dict[str, Any]
 
 STANDBY_LOGS_KEPT = 2
 BOUNDS = {"rotateLength": 10_000_000, "maxRotatedFiles": 10}
-"""Those of ``buildbot create-master``, for a ``twistd.log`` that only repeats standard output."""
+"""The rotation limits for a ``twistd.log`` that only repeats standard output.
+
+They are those of ``buildbot create-master``.
+"""
 
 
 def share(patches: Patches) -> None:
@@ -80,7 +83,10 @@ def _open(open_file: Callable[[Any], None], log: Any) -> None:
 
 
 def _write(_write_alone: Any, log: Any, data: str | bytes) -> None:
-    """A line that meets a rotation lands in the renamed file, so no writer waits for another."""
+    """Writes without waiting for other writers.
+
+    A line that is written during a rotation goes to the renamed file.
+    """
     _catch_up(log)
     if log.shouldRotate():
         with contextlib.suppress(BlockingIOError, FileNotFoundError), open(log.path, "rb") as turn:

@@ -85,11 +85,11 @@ class Supervised:
         self._is_finishing = False
         self._endpoint = orders.endpoint
         self._reconfig = 0
-        """The order's count that the last reconfiguration was started for."""
+        """The value of ``Orders.reconfig`` for which the last reconfiguration was started."""
         self._is_applied = False
         self._renewals = orders.renewals
         self._is_waiting = False
-        """Whether its start is at a step that only waits for the database or another master."""
+        """Whether this master's start is only waiting for the database or for another master."""
         self._began: dict[int, float] = {}
         """When each running build was first seen, by its id."""
         self._half_active: dict[str, str] = {}
@@ -162,7 +162,7 @@ class Supervised:
             await web.answered(self._master.reactor)
 
     def is_main(self) -> bool:
-        """Whether this master's lines belong into the site's log."""
+        """Whether this master's lines belong in the site's log."""
         standing = self._standing
         if standing is None:
             return self._connection.orders.is_first
@@ -337,7 +337,10 @@ class Supervised:
 _FAILED = ("error while parsing config file:", "while starting BuildMaster", "during reconfig:")
 """What Buildbot logs with the error of a start or reconfiguration."""
 _HALF_ACTIVE = re.compile(r"WARNING: ClusteredService\((.*)\) is only partially active")
-"""The same for a scheduler, a change source or a ``HoldfastOne``. Its start succeeds anyway."""
+"""What Buildbot logs when a scheduler, change source or ``HoldfastOne`` fails to activate.
+
+The master's start succeeds anyway.
+"""
 _OTHER_DATABASE = "the running masters use another database; this change needs a stop and a start"
 
 

@@ -25,7 +25,8 @@ Call = Callable[..., Any]
 
 LAST_REQUEST_S = 0.2
 """How long a kept connection may bring another request, whose answer then closes it, in seconds.
-A request that meets a closing connection is lost, so busy connections must end in that way."""
+Closing a busy connection at any other moment could lose a request.
+"""
 
 
 class Ports:

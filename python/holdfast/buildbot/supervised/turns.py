@@ -23,7 +23,7 @@ WAIT_MIN_S, WAIT_MAX_S = 10.0, 60.0
 PAUSE_S = 0.05
 _WIDTH = 16
 _TOOK, _BEGAN = 0, _WIDTH
-"""The offsets of the two numbers."""
+"""The offsets of the two numbers in the lock's file."""
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""Answers the commands. Each answer is a generator, which yields until the site has got so far."""
+"""Answers the commands. Each answer is a generator, which yields until the work is done."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Waiting = Generator[Optional[str], None, None]
 SERVICES_S = 60.0
 """How long a command waits for services that are still starting, in seconds."""
 ACTIVATION_S = 1.5
-"""How long it then looks for failures of what the master claims once it is active, in seconds."""
+"""How long a command watches the newly active master for failed activations, in seconds."""
 LINGERING_S = 30.0
 """A restart is queued behind an old master without builds after this time, in seconds."""
 
@@ -204,7 +204,7 @@ def _is_led_by(site: Site, generation: int) -> bool:
 
 
 def _older(site: Site, generation: int) -> list[Twin]:
-    """Returns the masters that must end, first the one that the others wait for."""
+    """Returns the masters that must end, beginning with the one that the others wait for."""
     old = (one for one in site.twins if one.generation < generation)
     return sorted(old, key=lambda one: (one.role != DRAINING, one.role == ACTIVE))
 

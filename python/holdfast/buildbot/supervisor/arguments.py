@@ -1,4 +1,4 @@
-"""The command line of ``holdfast-buildbot``. It takes all that ``buildbot`` takes."""
+"""The command line of ``holdfast-buildbot``. It accepts all arguments of ``buildbot``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def has_buildbot() -> bool:
 
 
 def pass_on(words: list[str]) -> None:
-    """Runs a command that only Buildbot has, and exits. Returns for any other."""
+    """Runs a command that only Buildbot has, and exits. Returns for any other command."""
     name = next((one for one in words if one != "--verbose"), "-")
     if name in _COMMANDS or name.startswith("-") or not has_buildbot():
         return

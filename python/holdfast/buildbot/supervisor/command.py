@@ -37,7 +37,7 @@ EXIT_CODES = {
     "port-in-use": 9,
     "stopping": 9,
 }
-"""By the code of a failure. All others exit with 1."""
+"""The exit codes, by the code of a failure. All other failures exit with 1."""
 _STOP_AND_START = "holdfast-buildbot stop --clean, then holdfast-buildbot start"
 
 
@@ -159,9 +159,10 @@ def _restart(arguments: argparse.Namespace) -> int:
 
 
 def _await_start(arguments: argparse.Namespace) -> socket.socket | None:
-    """Connects to the supervisor, also to a coming one. None if this command must start the site.
+    """Connects to a running or starting supervisor.
 
-    Beside a daemon, a container's own start would fail, and end the container with the daemon.
+    Returns None if this command must start the site. If the command started a daemon while a
+    container is starting, the container's own start would fail, and end both.
     """
     began = time.monotonic()
     seen_at = told_at = -math.inf
@@ -305,7 +306,7 @@ def _report(failure: Failure) -> int:
 
 
 def _print(lines: Iterable[str], stream: TextIO) -> None:
-    """Names of builders and texts of errors must not steer a terminal."""
+    """Prints text without letting builder names or errors send control codes to the terminal."""
     for line in lines:
         shown = "".join(one if one.isprintable() else ascii(one)[1:-1] for one in line)
         print(shown.encode(stream.encoding, "replace").decode(stream.encoding), file=stream)

@@ -68,7 +68,7 @@ def is_writable() -> bool:
 
 
 def log() -> Path:
-    """Returns the site's log. That of a read-only directory is in ``.holdfast``."""
+    """Returns the site's log, which is in ``.holdfast`` if the directory is read-only."""
     return LOG if is_writable() or os.access(LOG, os.W_OK) else HOME / LOG
 
 

@@ -1,7 +1,7 @@
 """The Python and the variables with which masters start. A restart may bring new ones.
 
-A caller's shell may lack the site's secrets, so its variables count only if it says so, or if it is
-the unit's ``ExecReload``. No message shows the value of a variable.
+A caller's shell may lack the site's secrets, so the caller's variables count only with
+``--replace-env``, or in the unit's ``ExecReload``. No message shows the value of a variable.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ _OF_SUPERVISOR = {
     *("JOURNAL_STREAM", "INVOCATION_ID", "CREDENTIALS_DIRECTORY"),
     *("MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE", "PWD", "OLDPWD", "SHLVL", "_"),
 }
-"""systemd and shells set these for each process (systemd.exec(5)), so a caller's do not apply."""
+"""The variables that are never taken from a caller.
+
+systemd and shells set them for each process; see systemd.exec(5).
+"""
 
 
 @dataclass(frozen=True)
@@ -71,7 +74,7 @@ class Environment:
 
 
 def listed(names: Iterable[str]) -> str:
-    """Names the first of some variables."""
+    """Returns the first few names of the given variables, for a message."""
     ordered = sorted(names)
     more = " and others" if len(ordered) > NAMES_SHOWN_MAX else ""
     return ", ".join(ordered[:NAMES_SHOWN_MAX]) + more

@@ -22,24 +22,24 @@ class HangDetector:
     """How long one master has been in each state, in seconds."""
 
     silent_s: float = 0.0
-    """Since its last report."""
+    """The time since the master's last report."""
     blocked_s: float = 0.0
-    """Since its reactor last ran, after its start."""
+    """The time since the reactor of a started master last ran."""
     stopped_s: float = 0.0
     starting_s: float = 0.0
-    """Its start, without the waits for others."""
+    """The duration of the master's start, without its waits for others."""
     stalled_s: float = 0.0
-    """Since the last new line in the log of its start."""
+    """The time since a starting master last logged a line."""
     running_s: float = 0.0
-    """Since the end of its start."""
+    """The time since the master finished its start."""
     lingering_s: float = 0.0
-    """Since nothing has kept it from exiting."""
+    """The time for which the master could have exited, but has not."""
     leaving_s: float = 0.0
-    """Since the last signal that has asked it to end."""
+    """The time since the last signal that asked the master to end."""
 
     @property
     def is_responsive(self) -> bool:
-        """Whether it could take the role now, as far as is known."""
+        """Whether the master could take the role now, as far as is known."""
         return self.stopped_s < wire.REPORT_S and self.blocked_s < SLOW_S
 
     def heard(self, before: Report, report: Report) -> None:

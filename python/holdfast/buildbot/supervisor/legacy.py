@@ -17,7 +17,7 @@ _FULL_STOP = (
 
 
 def environment_of(supervisor: Supervisor) -> Environment:
-    """Returns what such a supervisor gives each master."""
+    """Returns the environment that a supervisor of 0.5.0 gives each master."""
     entries = os.fsdecode(Path(f"/proc/{supervisor.pid}/environ").read_bytes()).split("\0")
     return Environment(supervisor.python, dict(x.split("=", 1) for x in entries if "=" in x))
 

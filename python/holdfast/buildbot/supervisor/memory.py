@@ -24,7 +24,7 @@ _FIRST_VICTIM = "1000"
 
 
 class _Free(NamedTuple):
-    """What one cgroup may still take, in bytes."""
+    """The memory that one cgroup may still use, in bytes."""
 
     memory: float = math.inf
     swap: float = math.inf
@@ -52,13 +52,13 @@ def free_bytes() -> float:
 
 
 def size_of(pid: int) -> int:
-    """Returns the bytes of a process that no file backs."""
+    """Returns the anonymous memory of a process, in bytes."""
     status = _numbers(PROC / f"{pid}/status")
     return 1024 * (status.get("RssAnon", 0) + status.get("VmSwap", 0))
 
 
 def rank(pid: int, *, is_idle: bool) -> None:
-    """Makes a child the kernel's first victim, or gives it this process's rank again."""
+    """Makes a child the OOM killer's first victim, or restores this process's score for it."""
     # It may have ended, and a sandbox may lack the file. The kernel then chooses by size.
     with contextlib.suppress(OSError):
         own = (PROC / "self/oom_score_adj").read_text()

@@ -27,13 +27,13 @@ class Supervisor(NamedTuple):
 
     pid: int
     python: str
-    """That of one of its masters."""
+    """The Python of one of the supervisor's masters."""
     is_displaced: bool
-    """Whether the path of its start now leads to another directory, the working directory."""
+    """Whether the supervisor's start path now leads to the working directory instead of its own."""
 
 
 def path_as_named(named: str) -> str:
-    """Makes a path absolute, and keeps the links through which the caller has come."""
+    """Makes a path absolute without resolving the symbolic links in the caller's path."""
     shell = os.environ.get("PWD", "")
     with contextlib.suppress(OSError):
         if os.path.isabs(shell) and os.path.samefile(shell, "."):
@@ -77,8 +77,8 @@ def stock_master() -> int | None:
 def coming_start() -> int | None:
     """Returns a process that prepares a start in this directory, as a container's command does.
 
-    It runs ``upgrade-master`` or ``start --nodaemon``, or is a shell with the latter in its ``-c``.
-    This process's own callers do not count, because they wait for it.
+    Such a process runs ``upgrade-master`` or ``start --nodaemon``, or is a shell whose ``-c``
+    contains that start. Our own ancestors do not count, because they wait for this command.
     """
     for pid in processes.everyone() - processes.ancestors():
         # It may have ended meanwhile, or have a script that only a real shell can read.
@@ -133,5 +133,8 @@ def _command_of(pid: int) -> bytes:
 
 
 def _shares_directory(pid: int, parent: int) -> bool:
-    """For a moment, the masters of a killed supervisor are children of process 1."""
+    """Whether a process has its parent's working directory.
+
+    For a moment, the masters of a killed supervisor are children of process 1.
+    """
     return os.path.samefile(f"/proc/{pid}/cwd", f"/proc/{parent}/cwd")

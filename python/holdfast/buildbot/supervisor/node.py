@@ -1,8 +1,8 @@
 """Runs the embedded node: one secured node on free ports of the loopback address.
 
-It holds only leases, messages and what ``HoldfastLock`` has granted, and the site builds without
-it. So it starts empty with each supervisor, which keeps a copy of the directory away from the
-original's node. It also starts empty if it has not worked with its data.
+The node holds only leases, messages and what ``HoldfastLock`` has granted, and the site builds
+without it. So it starts empty with each supervisor, which keeps a copy of the directory away from
+the original's node. It also starts empty if it has not worked with its data.
 """
 
 from __future__ import annotations
@@ -46,18 +46,19 @@ class Node:
         self._served_s = 0.0
         self._unheard_s = 0.0
         self.trouble: str | None = None
-        """Why it does not work, until it works again."""
+        """Why the node does not work; None once it works again."""
         self._forget()
 
     @property
     def pid(self) -> int | None:
-        """Its process, if it runs."""
+        """The node's process id, if the node runs."""
         return None if self._process is None else self._process.pid
 
     def step(self, is_wanted: bool, is_serving: bool | None, seconds: float, python: str) -> None:
         """Starts or kills the node. ``is_serving`` is None if no master asks it for a lease.
 
-        ``python`` is the masters'. Its environment has a program if the supervisor's was deleted.
+        ``python`` is the masters' interpreter. Its environment provides the node's program if the
+        supervisor's environment was deleted.
         """
         self._is_wanted = is_wanted
         if self._process is None:
@@ -80,7 +81,7 @@ class Node:
                 self._kill(f"it has not answered for {UNHEARD_S:g} s")
 
     def ended(self, code: int) -> None:
-        """Records the end of its process."""
+        """Records the end of the node's process."""
         assert self._process is not None, "only a started node ends"
         self._process.returncode, self._process = code, None
         if self._is_wanted and self.trouble is None:
@@ -153,7 +154,7 @@ class Node:
 
 
 def _free_bytes() -> int:
-    """The node's folder may be a mount of its own, or deleted."""
+    """Returns the free space for the node, whose folder may be a separate mount, or deleted."""
     try:
         return shutil.disk_usage(directory.HOME).free
     except FileNotFoundError:

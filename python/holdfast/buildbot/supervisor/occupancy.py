@@ -27,11 +27,14 @@ from holdfast.buildbot.supervisor.wire import Failure
 LOCK_S = 5.0
 """How long a start waits for the processes of a killed supervisor to end, in seconds."""
 REPAIR_S = 1.0
-"""How long a file stays missing, in seconds. ``rm -r`` fails on a folder that fills up again."""
+"""How long to wait before recreating a deleted file, in seconds.
+
+``rm -r`` fails on a folder that fills up again.
+"""
 LOG_BYTES_MAX = 10_000_000
 """Beyond this size, a log that no master rotates is cut. One older part is kept."""
 PID_DESCRIPTOR = 1000
-"""So high that a new process with the same id does not have it."""
+"""A descriptor number so high that a new process with the same id does not have it open."""
 _HOST_NAMESPACE = 0xEFFFFFFC
 """The inode of the first process namespace: ``PROC_PID_INIT_INO`` of Linux."""
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -57,7 +60,7 @@ class Occupancy:
         self._trouble: str | None = None
 
     def announce(self) -> None:
-        """Makes this process the one that Buildbot's commands signal, if it can write that."""
+        """Writes the pid file, if possible, so that Buildbot's commands signal this process."""
         if not directory.is_writable():
             return
         if self._pid_link is None and self.is_foreground and _is_in_container():
@@ -72,7 +75,7 @@ class Occupancy:
         aside.replace(PID_FILE)
 
     def keep(self, seconds: float) -> None:
-        """Makes deleted files again, and bounds the logs."""
+        """Recreates deleted files, and limits the size of the logs."""
         try:
             is_announced = directory.named_pid() == os.getpid() or not directory.is_writable()
             if self._has_door() and is_announced:
@@ -93,7 +96,7 @@ class Occupancy:
             self._trouble = str(error)
 
     def let_go(self) -> None:
-        """Closes the descriptors, in a process whose child goes on with them."""
+        """Closes this process's descriptors, after a child has inherited them."""
         for lock in self.locks:
             os.close(lock)
         self.door.close()
@@ -183,7 +186,7 @@ def _flock(lock: int) -> None:
 
 
 def _lock_directory(lock: int) -> None:
-    """A directory takes only shared locks. So this takes one, and then looks for a second."""
+    """Takes a shared lock, and checks for a second one. A directory allows only shared locks."""
 
     def call(command: int, kind: int) -> int:
         answer = fcntl.fcntl(lock, command, _RANGE.pack(kind, os.SEEK_SET, 0, 0, 0))
@@ -211,8 +214,9 @@ def _is_in_container() -> bool:
 def _link_to_pid() -> str:
     """Returns a path that has this process's id, and ends with the process.
 
-    A container's next start repeats the ids, so ``upgrade-master`` would take a file for current.
-    Elsewhere a file is better: other users can read it, and twistd can replace a stale one.
+    A container's next start repeats the ids, so ``upgrade-master`` would treat a stale pid file as
+    current. Elsewhere a file is better: other users can read it, and twistd can replace a stale
+    one.
     """
     lowest = min(PID_DESCRIPTOR, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 1)
     with processes.file_in_memory() as file:

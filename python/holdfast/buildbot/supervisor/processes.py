@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 _PR_SET_PDEATHSIG = 1
 """See prctl(2)."""
 SWEEPS_MAX = 100
-"""A process that waits for a hung disk outlives SIGKILL, but runs no more code."""
+"""Limits the attempts to end a session.
+
+A process that waits for a hung disk outlives SIGKILL, but runs no more code.
+"""
 PAUSE_MAX_S = 30.0
 SOUND_S = 15.0
 """A process that has worked for this long is started again at once, in seconds."""
@@ -97,7 +100,10 @@ def send(pid: int, number: int) -> None:
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a signal or a debugger holds a process. Only the kernel can tell that from work."""
+    """Whether a signal or a debugger has stopped a process.
+
+    Only the kernel can tell a stopped process from a busy one.
+    """
     try:
         return stat_of(pid)[0] in (b"T", b"t")
     except OSError:

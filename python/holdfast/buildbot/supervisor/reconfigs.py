@@ -28,14 +28,14 @@ class Reconfigs:
     def __init__(self) -> None:
         self.asked = self.done = 0
         self.failure: Failure | None = None
-        """Why the last one has failed."""
+        """Why the last reconfiguration has failed."""
         self.deployed: dict[str, str] = {}
         """The files of the last successful start, restart or reconfiguration. Empty until a master
         of the newest generation has loaded them."""
         self._updates: dict[Twin, int] = {}
         """The successful reconfigurations of each master that the others were told of."""
         self._running: tuple[Twin, int] | None = None
-        """The master that reconfigures, and the newest request that this serves."""
+        """The master that reconfigures, and the newest request that it serves."""
 
     def ask(self) -> int:
         """Asks for a reconfiguration, and returns its number."""
@@ -47,7 +47,7 @@ class Reconfigs:
         self.deployed, self.failure = twin.report.files, None
 
     def follow(self, twins: Sequence[Twin], generation: int) -> None:
-        """Spreads what a master has loaded. ``generation`` is the newest one that has started."""
+        """Passes on what a master has loaded. ``generation`` is the newest started generation."""
         for twin in twins:
             has_updated = twin.report.updates > self._updates.get(twin, 0)
             if has_updated and twin.role == DRAINING:

@@ -38,7 +38,7 @@ class _Caller:
 
 
 class Server:
-    """Runs a site. ``path`` is its directory as the start has named it."""
+    """Runs a site. ``path`` is the site's directory, as given to ``start``."""
 
     def __init__(self, occupancy: Occupancy, path: str) -> None:
         self._site = Site(occupancy.locks, path, is_foreground=occupancy.is_foreground)
@@ -114,7 +114,7 @@ class Server:
             caller.answer = answers.to(request, self._site)
 
     def _answer(self) -> None:
-        """A command that is interrupted changes nothing: what it has asked for goes on."""
+        """Answers the waiting commands. Interrupting a command does not stop its work."""
         for caller in self._callers:
             message = self._next_message(caller)
             try:

@@ -39,13 +39,16 @@ MASTERS_MAX = 3
 START_MIN_S = 60.0
 """The shortest limit of a replacement's start, in seconds."""
 CANDIDATE_S = 10.0
-"""How long a missing standby waits for a candidate, which would make it needless, in seconds."""
+"""How long a new standby is delayed for a candidate, which would replace it, in seconds."""
 EXIT_S = 5.0
 """How long the active master waits for the exit of a standby that leaves, in seconds."""
 STUCK_S = 20.0
-"""The same for one that has not answered its signal. It will see that before it sees the role."""
+"""How long the active master waits for a standby that has not answered its signal, in seconds.
+
+That standby will see the signal before it sees the free role.
+"""
 HURRY_S = 15.0
-"""How long ``restart --now`` lets an old master stop in order, in seconds."""
+"""How long ``restart --now`` lets an old master stop cleanly, in seconds."""
 TRIES_MAX = 5
 """How often the master of a queued restart may fail to start. The site has no standby meanwhile."""
 
@@ -55,7 +58,7 @@ class Site:
 
     Args:
         locks: those of the directory, which the children keep.
-        path: the directory as the start has named it.
+        path: the directory as given to ``start``.
         is_foreground: whether the start had ``--nodaemon``.
     """
 
@@ -69,11 +72,11 @@ class Site:
         self._hurried_below = 0
         """The masters of lower generations do not finish their builds."""
         self.environment = self._wanted = Environment(sys.executable, dict(os.environ))
-        """That of the newest generation that has started."""
+        """The environment of the newest generation that has started."""
         self._proven = (0, self.environment)
         """The newest generation of which a master has finished its start."""
         self.crash: tuple[int, str] | None = None
-        """The generation of the last master that has ended unasked after its start, and how."""
+        """The generation of the last started master that ended unexpectedly, and how it ended."""
         lock = occupancy.lock_name()
         self._orders = Orders(lock + secrets.token_hex(6), lock, is_foreground=is_foreground)
         """What all masters are told."""
@@ -81,9 +84,9 @@ class Site:
         self._backoff = processes.Backoff()
         self._has_lost_one = False
         self._needs_node = True
-        """Until a master says otherwise, so that the node is ready for the first one."""
+        """True until a master reports otherwise, so that the node is ready for the first master."""
         self._failed_starts = 0
-        """Those of the current generation."""
+        """The number of failed starts in the current generation."""
         self._awaited: list[int] = []
         """The generation of each restart whose caller still waits."""
         self.reconfigs = Reconfigs()
@@ -91,20 +94,20 @@ class Site:
         self.sockets = Sockets()
         self.twins: list[Twin] = []
         self.generation = 0
-        """The newest one that has started; 0 before the first."""
+        """The newest generation that has started; 0 before the first."""
         self.asked = 1
-        """The newest one that was asked for."""
+        """The newest generation that was asked for."""
         self.refused: tuple[int, Failure] | None = None
-        """The newest one that has not started."""
+        """The newest generation that failed to start, with its failure."""
         self.failure: Failure | None = None
         """Why the last master of the current generation has not started."""
         self.memory_warnings: list[str] = []
-        """What the memory limit has meant for the newest restart."""
+        """The warnings that the memory limit has caused in the newest restart."""
         self.stop_signal: signal.Signals | None = None
 
     @property
     def active(self) -> Twin | None:
-        """The active master. Of two that say so, the older one has yet to report its drain."""
+        """The active master. If two report that role, the older has not reported its drain yet."""
         return max(self._with(ACTIVE), key=lambda one: one.generation, default=None)
 
     @property
@@ -124,7 +127,7 @@ class Site:
         return self.stop_signal is not None and not self.twins and self.node.pid is None
 
     def restart(self, environment: Environment, *, is_urgent: bool = False) -> int:
-        """Asks for new code, and returns its generation. An urgent one waits for no build."""
+        """Asks for new code, and returns its generation. An urgent restart waits for no build."""
         # It takes the place of a restart that is being tried.
         self._is_urgent = is_urgent or (self._is_urgent and self.is_trying)
         self._wanted = environment
@@ -142,7 +145,7 @@ class Site:
             self._awaited.remove(generation)
 
     def crowding(self) -> str | None:
-        """Describes the lack of memory for a further master, if at least two run."""
+        """Describes the lack of memory for a further master, if at least two masters run."""
         return self._shortage() if sum(not _has_withdrawn(x) for x in self.twins) >= 2 else None
 
     def stop(self, how: signal.Signals) -> None:
@@ -241,7 +244,10 @@ class Site:
             self._start(self.asked, self._refuse, is_trial=is_trial)
 
     def _make_room(self) -> bool:
-        """Ends the standby if the candidate needs its memory. Returns whether that may start."""
+        """Ends the standby if the candidate needs its memory.
+
+        Returns whether the candidate may start.
+        """
         if (shortage := self._shortage()) is None:
             return True
         idle = [one for one in self.twins if one.is_idle and not _has_withdrawn(one)]
@@ -280,7 +286,11 @@ class Site:
             self.stop_signal = signal.SIGTERM
 
     def _fall_back(self, failure: Failure) -> None:
-        """A trial does not apply its configuration, so the release may still be broken."""
+        """Returns to the last generation that ran.
+
+        A trial does not apply its configuration, so a generation that passed one may still be
+        broken.
+        """
         if 0 < self._proven[0] < self.generation:
             note(f"giving up the queued restart: {failure.cause}")
             if self.refused is None or self.refused[0] < self.generation:
@@ -289,7 +299,7 @@ class Site:
             self._hurried_below = 0
 
     def _hurry(self) -> None:
-        """Builds are interrupted only when a new master is there to retry them."""
+        """Ends the old masters for ``restart --now``, once a new master can retry their builds."""
         heirs = filter(None, (self.active, self.standby))
         has_heir = any(one.generation >= self._hurried_below for one in heirs)
         for twin in self.twins:
@@ -334,7 +344,7 @@ class Site:
                 self._start(self.generation, failed)
 
     def _wind_down(self, how: signal.Signals) -> None:
-        """The standby goes first, or the stop would make it active."""
+        """Stops the masters. The standby goes first, or it would become active."""
         rivals = [one for one in self._with(STARTING, STANDBY) if not _has_withdrawn(one)]
         for twin in rivals or self.twins:
             twin.ask_to_end(how)
@@ -368,7 +378,7 @@ class Site:
         self._sweeper.watch([one.pid for one in self.twins])
 
     def _serve(self, seconds: float) -> None:
-        """Keeps the node and the sockets that the masters need, and tells them who lives."""
+        """Keeps the node and the sockets that the masters need, and tells them which are alive."""
         reports = [one.report for one in self.twins if not one.orders.is_trial]
         if configured := [one for one in reports if one.role != STARTING]:
             self._needs_node = any(one.needs_node for one in configured)

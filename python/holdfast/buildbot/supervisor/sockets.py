@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 BACKLOG = 4096
-"""Twisted's 50 would not hold the hooks and workers of a take-over."""
+"""The listen backlog. Twisted's 50 would not hold the hooks and workers of a takeover."""
 UNUSED_S = 2.0
 """How long a socket stays open without a user, in seconds. A service may open it a little later."""
 

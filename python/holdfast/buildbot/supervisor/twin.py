@@ -35,7 +35,7 @@ class Twin:
         generation: the number of the start or restart whose code it runs.
         shared: the descriptors that it inherits.
         environment: its Python and its variables.
-        path: the directory as the start has named it. Commands look for it among the arguments.
+        path: the directory as given to ``start``. Commands look for it among the arguments.
     """
 
     def __init__(
@@ -53,16 +53,16 @@ class Twin:
         self.report = Report()
         self.started_at = time.time()
         self.is_replacement = False
-        """Whether it was started because another master had ended unasked."""
+        """Whether this master was started because another one had ended unexpectedly."""
         self.signalled: signal.Signals | None = None
-        """The last signal that has asked it to end."""
+        """The last signal that has asked the master to end."""
         self.reconfigs_before = 0
-        """How many reconfigurations had been asked for when it was started."""
+        """How many reconfigurations had been asked for when the master was started."""
         self.detector = HangDetector()
         self._is_shown = False
-        """Whether it was asked for the stack of its present blockage."""
+        """Whether the master was asked for its stack since it became blocked."""
         self._is_told = False
-        """Whether it was sent its newest orders."""
+        """Whether the master was sent its newest orders."""
         (reports, far_reports), (loans, far_loans) = socket.socketpair(), socket.socketpair()
         with far_reports, far_loans:
             ends = [far_reports.fileno(), far_loans.fileno()]
@@ -79,35 +79,38 @@ class Twin:
 
     @property
     def role(self) -> str:
-        """Its role at its last report."""
+        """The master's role in its last report."""
         return self.report.role
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it will end, perhaps after its builds."""
+        """Whether the master will end, perhaps after its builds."""
         return self.signalled is not None or self.report.is_stopping
 
     @property
     def is_idle(self) -> bool:
-        """Whether it is starting or stands by, so that its end costs no build."""
+        """Whether the master is starting or stands by, so that its end costs no build."""
         return self.role in (wire.STARTING, wire.STANDBY)
 
     @property
     def has_loaded(self) -> bool:
-        """Whether it has finished its start, and each reconfiguration that it was asked for."""
+        """Whether the master has finished its start and all requested reconfigurations."""
         return self.role != wire.STARTING and self.report.reconfig >= self.orders.reconfig
 
     def __str__(self) -> str:
         return f"master {self.orders.slot} (pid {self.pid})"
 
     def order(self, **changes: Any) -> None:
-        """Changes its orders."""
+        """Changes the master's orders."""
         if (changed := replace(self.orders, **changes)) != self.orders or not self._is_told:
             self.orders = changed
             self._send()
 
     def ask_to_end(self, how: signal.Signals) -> None:
-        """Sends one of Buildbot's signals, once. A starting master handles none, and is killed."""
+        """Sends one of Buildbot's signals, once.
+
+        A starting master handles no signal, and is killed.
+        """
         how = signal.SIGKILL if self.role == wire.STARTING else how
         if self.signalled not in (how, signal.SIGKILL) and (
             self.signalled is not signal.SIGTERM or how is signal.SIGKILL
@@ -116,7 +119,10 @@ class Twin:
             processes.send(self.pid, how)
 
     def watch(self, seconds: float, *, has_heir: bool) -> None:
-        """Counts the time, and logs where a slow master is. ``has_heir``: another one is active."""
+        """Counts the time, and logs a slow master's stack.
+
+        ``has_heir`` says whether another master is active.
+        """
         report, detector = self.report, self.detector
         is_done = has_heir and self.is_leaving and not (report.build_count or report.has_machines)
         detector.passed(seconds, report, is_stopped=processes.is_stopped(self.pid), is_done=is_done)
@@ -130,7 +136,7 @@ class Twin:
         self._is_shown = is_slow
 
     def read_reports(self) -> None:
-        """Takes in its newest report. Raises ``EOFError`` when it has ended."""
+        """Reads the master's newest report. Raises ``EOFError`` if the master has ended."""
         for fields in self.reports.receive():
             before, self.report = self.report, wire.parsed(Report, fields)
             self.detector.heard(before, self.report)
@@ -138,7 +144,7 @@ class Twin:
                 memory.rank(self.pid, is_idle=self.is_idle)
 
     def lend(self, kept: sockets.Sockets) -> None:
-        """Answers its request for a socket. Raises ``EOFError`` when it has ended."""
+        """Answers a request for a socket. Raises ``EOFError`` if the master has ended."""
         for request in self.loans.receive():
             # Only the active master may take a port away from the others.
             needed = request["needed"] if self.role == wire.ACTIVE else None
@@ -150,7 +156,11 @@ class Twin:
                 socket.send_fds(self.loans.socket, [answer], lent)
 
     def ended(self, code: int) -> None:
-        """Reads its last report. After a crash, ends its commands: they share files with heirs."""
+        """Reads the master's last report.
+
+        After a crash, also ends the master's commands, which share files with those of the next
+        master.
+        """
         self._process.returncode = code
         if code != 0:
             processes.end_session(self.pid)
@@ -164,7 +174,7 @@ class Twin:
         self._stacks.close()
 
     def failure(self, what: str) -> Failure:
-        """Says why its start or its last reconfiguration has failed."""
+        """Says why the master's start or last reconfiguration has failed."""
         report, code = self.report, self._process.returncode
         log = directory.log() if self.orders.is_first else directory.STANDBY_LOG
         cause = "\n".join(report.errors)

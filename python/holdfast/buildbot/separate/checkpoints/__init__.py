@@ -1,4 +1,4 @@
-"""``standby=True`` with one SQLite file for each master. To Buildbot, a fail-over is a restart.
+"""``standby=True`` with one SQLite file for each master. To Buildbot, a failover is a restart.
 
 One claim makes a master active (:mod:`.role`). It keeps a *checkpoint* of its unfinished rows
 (:mod:`.reading`, :mod:`.tenure`) in the cluster (:mod:`.journal`). Its heir inserts those rows

@@ -71,7 +71,7 @@ class Inbox:
             await self._shelf.delete(list(pieces), None)
 
     async def pushes(self) -> list[Push]:
-        """Returns the records to add and remove, oldest first. Void ones have no changes."""
+        """Returns the records to add and remove, oldest first. A void record has no changes."""
         records, now = await self._shelf.records(), self._seconds()
         if newest := max((one.revision for one in records if one.is_whole), default=0):
             # A list has pages, so it may have missed an older push that arrived meanwhile.
@@ -94,7 +94,7 @@ class Inbox:
         return found
 
     async def remove(self, push: Push, fence: Fence) -> None:
-        """Removes a push that a checkpoint has."""
+        """Removes a push that a checkpoint already contains."""
         await self._shelf.delete(push.keys, fence)
 
     def _changes_in(self, record: Record) -> list[Change]:

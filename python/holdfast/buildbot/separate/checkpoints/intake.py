@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 STALL_S = 4.0
 """After a longer stall of this master, the proxy may have sent later hooks to another one."""
 SOCKETS_S = 1.5
-"""How long it then takes to read the hooks that have waited in the sockets, in seconds."""
+"""How long it takes after a stall to read the hooks that wait in the sockets, in seconds."""
 _NO_ROOM = "the Holdfast cluster cannot store this now, so nothing was changed"
 _UNCONFIRMED = "the Holdfast cluster has not confirmed this, so it may or may not be built"
 
@@ -58,7 +58,7 @@ class _Push:
     """The changes of one hook, while Buildbot submits them."""
 
     is_added: bool
-    """Whether they go into this master's database, and not into the inbox."""
+    """Whether the changes go into this master's database, and not into the inbox."""
     changes: list[Change] = field(default_factory=list)
     is_over: bool = False
 
@@ -67,7 +67,7 @@ _push: ContextVar[Optional[_Push]] = ContextVar("holdfast_push", default=None)  
 
 
 class Intake:
-    """Stands before ``addChange`` and ``addBuildset``."""
+    """Intercepts ``addChange`` and ``addBuildset``."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class Intake:
             self._woke_at = self._ticked_at
 
     def warnings(self) -> list[str]:
-        """Says what stays in the inbox."""
+        """Returns warnings about the pushes that remain in the inbox."""
         return [one for inbox in self._inboxes.values() for one in inbox.warnings]
 
     async def collect(self, tenure: Tenure, *, is_last: bool = False) -> None:
@@ -189,7 +189,7 @@ class Intake:
         return result
 
     async def _make_way(self, hook: list[Change] | None = None) -> None:
-        """Empties the inbox, unless the claim ends first. Only a poll waits for room."""
+        """Empties the inbox, unless the claim ends first. Only a poll waits for free quota."""
         role = self._role
         while role.tenure is not None and role.is_active:
             try:
@@ -285,7 +285,7 @@ class Intake:
 
 
 def _refusal(changes: list[Change], answer: str, cause: Exception | None = None) -> Refusal:
-    """Only the log gets the cause, which names the nodes."""
+    """Returns the refusal for the caller. The cause names the nodes, so it goes only to the log."""
     for one in changes:
         note(f"change {described(one)} is refused: {cause or answer}")
     return Refusal(answer)

@@ -26,7 +26,10 @@ if TYPE_CHECKING:
     from holdfast.buildbot.separate.checkpoints.succession import Head
 
 ON_MASTER = "the master"
-"""Takes the place of the worker, whose login says nothing about such a command."""
+"""Replaces the worker's name for a command that runs on the master.
+
+A worker's login says nothing about such a command.
+"""
 
 
 @dataclass(frozen=True)
@@ -47,12 +50,12 @@ class Interrupted:
         Gate.of(master).add(self._hold)
 
     def entries(self) -> Checkpoint:
-        """Returns what the next heir must know, too."""
+        """Returns the checkpoint entries that pass these waits on to the next master."""
         leftovers = {name: {**asdict(one), "until": 0} for name, one in self.leftovers.items()}
         return {"leftovers": leftovers, "strikes": self._strikes}
 
     def inherit(self, head: Head | None, checkpoint: Checkpoint) -> None:
-        """Begins to wait."""
+        """Starts to wait for the builds that a checkpoint lists as running or interrupted."""
         self.leftovers, self._strikes = {}, {}
         if head is None:
             return

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from holdfast.changesources import Fence
 
 Checkpoint = dict[str, Any]
-"""Its entries are named ``KIND`` or ``KIND/NAME``, and are never changed in place."""
+"""A checkpoint's entries are named ``KIND`` or ``KIND/NAME``, and are never changed in place."""
 
 RECORDS_MAX = 200
-"""The longest chain that an heir should have to read."""
+"""The longest chain of records that the next master should have to read."""
 
 
 def part(checkpoint: Checkpoint, kind: str) -> dict[str, Any]:
@@ -29,7 +29,10 @@ def part(checkpoint: Checkpoint, kind: str) -> dict[str, Any]:
 
 
 class Journal:
-    """Reads once, and then writes. Only :meth:`prove` may overlap other calls."""
+    """Reads the last checkpoint once, and then writes new ones.
+
+    Only :meth:`prove` may overlap other calls.
+    """
 
     def __init__(self, shelf: Shelf) -> None:
         self._shelf = shelf
@@ -38,9 +41,12 @@ class Journal:
         """The keys of the last base and of the records after it, by record."""
         self._garbage: list[str] = []
         self._written: Checkpoint | None = None
-        """What the chain holds; None without one."""
+        """The checkpoint that the chain holds; None if there is no chain."""
         self._spare_bytes = -1
-        """How much may be added before the differences outweigh their base. Below 0, one is due."""
+        """How many bytes may be added before the differences outweigh their base.
+
+        Below 0, a new base is due.
+        """
 
     async def read(self) -> Checkpoint:
         """Returns the last checkpoint, which is empty at a new site.
@@ -93,7 +99,7 @@ class Journal:
         self._garbage = []
 
     async def prove(self, fence: Fence) -> None:
-        """Returns only if the cluster takes a write under the fence."""
+        """Returns only if the cluster accepts a write under the fencing token."""
         self._proofs += 1
         await self._shelf.put({"step": b"[%d,%d]" % (fence.token, self._proofs)}, fence)
 

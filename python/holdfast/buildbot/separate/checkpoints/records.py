@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 CLASS = "holdfast.buildbot.Standby"
 FORMAT = 1
-"""Rises when an earlier release could misread a record. It ignores keys that it does not know."""
+"""Rises when an earlier release could misread a record. Readers ignore unknown keys."""
 PIECE_BYTES = 384 << 10
 """Half of the cluster's limit for a value, after encoding."""
 RECORD_BYTES_MAX = 256 << 20
@@ -51,7 +51,7 @@ class Record:
     name: str
     count: int
     revision: int = 0
-    """That of its newest piece."""
+    """The revision of the record's newest piece."""
     pieces: dict[str, bytes] = field(default_factory=dict)
 
     @property

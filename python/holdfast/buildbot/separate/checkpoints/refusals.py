@@ -1,4 +1,4 @@
-"""Connects hooks and the REST API: what this master cannot take gets 503, without a traceback."""
+"""Makes hooks and the REST API answer refused work with 503, and without a traceback."""
 
 from __future__ import annotations
 

@@ -27,9 +27,12 @@ if TYPE_CHECKING:
     from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
 
 REST_S = 0.5
-"""How long a checkpoint waits for the schedulers, in seconds. That only makes repeats rare."""
+"""How long a checkpoint waits for the schedulers, in seconds.
+
+The wait only makes repeated work rare.
+"""
 START_S = 10.0
-"""How long a take-over waits for a scheduler, in seconds. The scheduler goes on afterwards."""
+"""How long a takeover waits for a scheduler, in seconds. The scheduler goes on afterwards."""
 HUNG_S = 120.0
 """After this time with one change, a scheduler counts as hung, in seconds."""
 HANGS_MAX = 2
@@ -49,7 +52,7 @@ class Schedulers:
         self._changes: set[tuple[str, int]] = set()
         self._upstream: set[tuple[int, int]] = set()
         self._oldest: dict[tuple[str, int], float] = {}
-        """Since when each scheduler has been at its oldest change."""
+        """When each scheduler began to handle its oldest change."""
         self._hangs: dict[str, int] = {}
         """How often a change has hung a scheduler in earlier tenures, by ``CHANGE/SCHEDULER``."""
         self._calls = 0
@@ -67,7 +70,7 @@ class Schedulers:
         return bool(self._calls or self._changes) or any(map(is_working, self._manager))
 
     async def at_rest(self) -> Debts:
-        """Returns the debts, if possible at a moment without any."""
+        """Returns the schedulers' pending work, after waiting briefly for a moment without any."""
         until = self._clock.seconds() + (0 if self._is_restless else REST_S)
         while self._is_open and self.is_busy and self._clock.seconds() < until:
             await task.deferLater(self._clock, 0.01)
@@ -111,7 +114,7 @@ class Schedulers:
                 self._hangs[f"{changeid}/{name}"] = hangs
 
     async def open(self) -> None:
-        """Activates the schedulers, and gives them the changes that they owe."""
+        """Activates the schedulers, and gives them the changes that they have not handled."""
         self._is_open, owed = True, _grouped(self._changes)
         # A Dependent must listen before its upstream scheduler adds a buildset.
         ordered = sorted(activity.running(self._manager), key=self._depth, reverse=True)
@@ -197,7 +200,10 @@ class Schedulers:
             self._settle(scheduler, msg["changeid"])
 
     def _settle(self, scheduler: Any, changeid: int) -> None:
-        """Buildbot queues ``gotChange`` at this lock, and does not wait for it."""
+        """Marks a change as handled once ``gotChange`` has ended.
+
+        Buildbot queues that call at the scheduler's lock, and does not wait for it.
+        """
         lock = Lock.of(adapter.schedulers.change_lock(scheduler))
         lock.run(self._changes.discard, (scheduler.name, changeid))
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 class Steps:
-    """The running builds of one master. They all end before it takes the role again."""
+    """The running builds of one master. They all end before the master takes the role again."""
 
     def __init__(self, master: BuildMaster, patches: Patches, role: Role, database: Local) -> None:
         self._master, self._role, self._database = master, role, database
@@ -161,7 +161,7 @@ class Steps:
         return await start(build)
 
     def _guard_step(self, choose: Call) -> Any:
-        """On the step itself, because classes such as ``PyLint`` replace the method."""
+        """Wraps the step object itself, because classes such as ``PyLint`` override the method."""
         step = choose()
         if step is not None:
             before_run = functools.partial(self._before_run, step)

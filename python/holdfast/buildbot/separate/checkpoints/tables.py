@@ -49,7 +49,7 @@ class Tables:
         return bool(self.run(f"select 1 from {table} where {IDS[table]} = ?", id_))
 
     def tops(self) -> dict[str, int]:
-        """Returns the highest id in each of those tables, or 0."""
+        """Returns the highest id in each of the tables of :data:`IDS`, or 0."""
         return {
             name: self.value(f"select max({key}) from {name}") or 0 for name, key in IDS.items()
         }

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 ROLE = "holdfast:active"
 """The change source whose owner is the active master."""
 STRIKES_MAX = 2
-"""A request that was cut off with its master this often may be the cause."""
+"""A request that was running at this many losses of its master may be their cause."""
 
 
 class Sources(NamedTuple):
@@ -75,7 +75,7 @@ class Tenure:
         """Returns when the cluster has all that happened before the call. Callers share writes.
 
         Raises:
-            HoldfastError: it may not. The master's own database then has a copy.
+            HoldfastError: the write may have failed. The master's database then has a copy.
         """
         needed = self._begun + 1
         async with self._writing:
@@ -95,7 +95,7 @@ class Tenure:
                 await journal.sweep(fence)
 
     async def prove(self) -> None:
-        """Returns only if the cluster takes a write under the claim."""
+        """Returns only if the cluster accepts a write under the claim."""
         with self.fenced() as (journal, fence):
             await journal.prove(fence)
 
@@ -106,7 +106,7 @@ class Tenure:
 
     @contextlib.contextmanager
     def fenced(self) -> Iterator[tuple[Journal, Fence]]:
-        """Wraps writes under the claim, which ends at once if the cluster does not know it."""
+        """Wraps writes under the claim. The claim ends at once if the cluster refuses it."""
         grant = self._grant
         if grant is None or not self.has_claim:
             raise ClaimLost(ROLE)

@@ -1,1 +1,1 @@
-"""The plug-in's rows in the shared database, and the transactions that check its fences."""
+"""The plugin's rows in the shared database, and the transactions that check its fences."""

@@ -93,7 +93,7 @@ class Bookkeeping:
         return member_ids(conn, self.members)
 
     def forget(self, conn: sa.Connection, masterid: int) -> None:
-        """Deletes a master's row, and all that only this row has kept alive."""
+        """Deletes a master's row, and the bookkeeping that only this row refers to."""
         self.configured.delete(conn, str(masterid))
         self.prune(conn, Configured())
 

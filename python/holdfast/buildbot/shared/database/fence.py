@@ -30,8 +30,9 @@ if TYPE_CHECKING:
 class Interrupted(Exception):
     """An outage has ended an attempt, and its transaction is rolled back.
 
-    It is no error of SQLAlchemy, because Buildbot takes the ``ProgrammingError`` of a write for a
-    lost race. After a lost right, it would drop the write or repeat it without a pause.
+    This is not an SQLAlchemy error, because Buildbot treats a write's ``ProgrammingError`` as a
+    lost race. After a revoked privilege, Buildbot would drop the write or repeat it without a
+    pause.
     """
 
     def __init__(self, error: Exception, outage: Outage, *, is_write: bool) -> None:
@@ -121,11 +122,11 @@ class FencedConnection(ObservedConnection):
         return self._fenced is not None and self._fenced is self.get_transaction()
 
     def before_partial_rollback(self) -> None:
-        """This may undo the write to the fence row."""
+        """Notes that the rollback may undo the write to the fence row."""
         self._fenced = None
 
     def around_commit(self, commit: Callable[[], None]) -> None:
-        """Commits. If the answer is lost, the count shows whether that has succeeded."""
+        """Commits. If the answer is lost, the count shows whether the commit has succeeded."""
         is_fenced = self._is_fenced()
         try:
             commit()

@@ -32,7 +32,7 @@ class Listener(Protocol):
         """Returns this master's lease, if it is live. Called from any thread."""
 
     def is_hung(self) -> bool:
-        """Whether the watchdog has given the reactor up. Called from any thread."""
+        """Whether the watchdog considers the reactor hung. Called from any thread."""
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
         """Receives the other members and the time since the last call; None after an outage."""

@@ -80,5 +80,5 @@ def _take_back(conn: sa.Connection, column: Any, id_: int) -> None:
 
 
 def _text(id_: int) -> str:
-    """Texts of one length compare as their numbers do."""
+    """Pads an id to a fixed length, so that the texts compare as the numbers do."""
     return f'"{id_:020}"'

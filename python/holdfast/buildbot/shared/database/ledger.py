@@ -60,7 +60,7 @@ class Ledger:
     """The progress of one scheduler."""
 
     cursors: Mapping[str, Cursor]
-    """By table: ``changes`` and ``buildsets``."""
+    """The cursors, by table: ``changes`` and ``buildsets``."""
     newest_own: int = 0
     """The id of the last buildset that was recorded here."""
     made: Mapping[str, Sequence[tuple[str, int]]] = field(default_factory=dict)

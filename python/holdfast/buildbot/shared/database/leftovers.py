@@ -29,9 +29,9 @@ class Remains:
 
     db: Any
     footprints: Rows
-    """Named ``MASTER/…``, by the master's id."""
+    """The footprint rows, named ``MASTER/…`` after the master's id."""
     role: Rows
-    """Has the leftovers, so that they are read together with the role."""
+    """The role's rows. They include the leftovers, so that one read gets both."""
 
     def store(
         self,

@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 
 def install(master: BuildMaster, patches: Patches) -> None:
-    """Wraps those writes. ``core/stopping.py`` orders the states of a build, in both layouts."""
+    """Wraps the writes that need ordering.
+
+    ``core/stopping.py`` orders the states of a build, in both layouts.
+    """
     updates = master.data.updates
     for owner, hook, key in (
         (updates, adapter.database.SET_WORKER_PAUSED, ["workerid"]),
@@ -67,7 +70,7 @@ class _Table:
                 row.settled.notify(None)
 
     async def write_and_settle(self, stock: Call, /, *args: Any, **kwargs: Any) -> None:
-        """The same, but returns only when the later writes have ended too."""
+        """Like :meth:`write`, but returns only when the later writes have ended too."""
         row = self._row(args, kwargs)
         await self.write(stock, *args, **kwargs)
         if row.turn.locked:

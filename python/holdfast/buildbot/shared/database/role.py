@@ -28,19 +28,22 @@ LockNames = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Share:
-    """What the draining master or its heir has during a drain."""
+    """The locks and workers that one of the two masters holds during a drain."""
 
     epoch: str
     locks: Units = field(default_factory=dict)
     turn: str | None = None
-    """The heir asks for a turn with a new name. The draining master lends it by repeating that."""
+    """The heir asks for a turn by writing a new name here.
+
+    The draining master grants the turn by writing the same name.
+    """
     workers: list[int] = field(default_factory=list)
     siblings: list[int] = field(default_factory=list)
-    """The workers of its running latent machines."""
+    """The workers of the master's running latent machines."""
     holds: LockNames = field(default_factory=dict)
-    """What the heir's builds hold."""
+    """The locks that the heir's builds hold."""
     wants: LockNames = field(default_factory=dict)
-    """What the heir's builds wait for."""
+    """The locks that the heir's builds wait for."""
 
 
 @dataclass(frozen=True)
@@ -54,15 +57,15 @@ class View:
     heir: Share | None = None
     leftovers: dict[str, Leftover] = field(default_factory=dict)
     members: dict[str, Member] = field(default_factory=dict)
-    """By epoch."""
+    """The members, by epoch."""
     now: float = 0.0
     """The database's time, if there are leftovers."""
     digests: dict[int, dict[str, Any]] = field(default_factory=dict)
-    """What each master says of its configuration, by its id."""
+    """The digest of each master's configuration, by the master's id."""
 
     @property
     def lost_by(self) -> int | None:
-        """The master that has died in the role, until another one claims it."""
+        """The master that died while it was active. None once another master claims the role."""
         return None if self.active or not self.claim else int(json.loads(self.claim)["masterid"])
 
 
@@ -99,7 +102,10 @@ class RoleRows:
         return View(claim, active, drain, heir, leftovers, members, now, digests)
 
     def claim(self, conn: sa.Connection, view: View) -> None:
-        """Claims a free role unless its row has changed, and commits. That ends an own drain."""
+        """Claims a free role unless its row has changed, and commits.
+
+        A claim ends this master's drain.
+        """
         try:
             if view.claim is None:
                 self.rows.add(conn, {_ACTIVE: self._claim})
@@ -111,7 +117,7 @@ class RoleRows:
             conn.rollback()
 
     def begin_drain(self, conn: sa.Connection, share: Share) -> None:
-        """Frees the role, and says what this master keeps."""
+        """Frees the role, and publishes what this master keeps."""
         self.release(conn)
         self.rows.delete(conn, HEIR)
         self.publish(conn, DRAIN, share)

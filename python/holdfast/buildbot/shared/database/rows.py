@@ -1,4 +1,4 @@
-"""The plug-in's rows in Buildbot's table ``object_state``.
+"""The plugin's rows in Buildbot's table ``object_state``.
 
 They belong to objects whose class begins with ``holdfast.buildbot.``. Stock Buildbot ignores them.
 """

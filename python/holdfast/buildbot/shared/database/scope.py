@@ -1,4 +1,4 @@
-"""Passes a caller's wishes to its transactions, through Buildbot's code in between.
+"""Passes a caller's options to its transactions, through Buildbot's code in between.
 
 Buildbot's connectors have no parameter for them, so they travel in this layout's one context
 variable. Twisted keeps a context across every ``yield`` and ``await``.
@@ -41,7 +41,7 @@ class Scope:
     guard: Guard | None = None
     after_write: AfterWrite | None = None
     is_patient: bool = False
-    """Whether the calls wait out every outage, even the time-out of a read."""
+    """Whether the calls wait out every outage, even the timeout of a read."""
 
     def run(self, function: Call, /, *args: Any, **kwargs: Any) -> defer.Deferred[Any]:
         """Calls a function in this scope."""

@@ -2,7 +2,8 @@
 
 Buildbot opens a connection for each query, so polling costs an idle site most of its processor
 time. The last connection to close moves the log into the main file, and deletes it:
-https://sqlite.org/wal.html#the_wal_file. Buildbot's heartbeat ends each stillness within a minute.
+https://sqlite.org/wal.html#the_wal_file. Buildbot's heartbeat changes the files at least once a
+minute.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Stillness:
         self._is_settled = False
 
     def lasts(self) -> bool:
-        """Whether the reader's last result still holds. If not, it must read now."""
+        """Whether the reader's last result still holds. If not, the reader must read now."""
         seen, now = self._look(), time.monotonic()
         if seen is None or seen != self._seen:
             self._seen, self._since, self._is_settled = seen, now, False

@@ -37,13 +37,16 @@ Query = Callable[[sa.Connection], Any]
 PATIENCE_S = 86_400.0
 """How long a call waits for the database, in seconds: as long as Buildbot's own retries."""
 BRIEF_PATIENCE_S = 600.0
-"""The same for a call that may never succeed, such as a clean-up that always times out."""
+"""How long a call waits that may never succeed, in seconds.
+
+An example is a clean-up that always times out.
+"""
 PAUSE_MAX_S = 0.5
 """The longest pause between two attempts, in seconds."""
 DOUBLINGS_MAX = 6
 """How many times a call's idle limit may double, so that a slow master's writes succeed."""
 STUCK_S = 60.0
-"""How long a stop may go on after a call that hangs or was given up has begun, in seconds."""
+"""How long a stop may last, counted from the start of a hung or abandoned call, in seconds."""
 
 
 class DatabaseAway(Withheld):
@@ -92,7 +95,7 @@ class Transactions:
         self._stop_s = math.inf
         self._stop_began = math.inf
         self._failed_at = math.inf
-        """When the first call began that was given up during the stop."""
+        """The start time of the first call that was abandoned during the stop."""
         self._answered_at = time.monotonic()
         self._noted_at = -math.inf
 
@@ -123,7 +126,10 @@ class Transactions:
             await self._pool.do_with_engine(lambda _engine: self._fences.get())
 
     def _after_first_attempt(self, result: Any, call: _Call) -> Any:
-        """Nearly all calls end here. A coroutine for each of them would show in a profile."""
+        """Handles the result of a first attempt.
+
+        Nearly all calls end here, and a coroutine for each would cost measurable CPU time.
+        """
         if isinstance(result, (Interrupted, Withheld)):
             return defer.Deferred.fromCoroutine(self._after_failure(result, call))
         self._calls.discard(call)

@@ -46,7 +46,10 @@ async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
 
 
 def _remove_builders(conn: sa.Connection, model: Any, masterid: int) -> list[Any]:
-    """The housekeeping would do this row by row, before it ends the first build."""
+    """Removes a master from its builders.
+
+    Buildbot would do this row by row, before it ends the first build.
+    """
     links, builders = model.builder_masters, model.builders.c
     query = sa.select(builders.id, builders.name).join(links).where(links.c.masterid == masterid)
     found = list(conn.execute(query))

@@ -36,17 +36,20 @@ class Peer:
 
     seen: Sighting
     is_excused: bool = False
-    """Whether it has not beaten since this master's start or outage, which it may have shared."""
+    """Whether the peer has written no beat since this master's start or database outage.
+
+    The peer may have had the same outage.
+    """
     still_s: float = 0.0
     """How long this master has seen the same row."""
     silent_s: float | None = None
-    """How long it has been silent; None if it is not."""
+    """How long the peer has been silent; None if it is not."""
     has_claims: bool = True
-    """False once its claims have been freed during this silence."""
+    """False once the peer's claims have been freed during this silence."""
 
     @property
     def is_suspect(self) -> bool:
-        """Whether only its lease could still show that it is alive."""
+        """Whether the peer's beats have stopped, so only its lease could show it to be alive."""
         member = self.seen.member
         # It has missed four beats, and its lease may end at any moment.
         expiry_s = member.lease_s * 2 / 3
@@ -61,7 +64,7 @@ class Peer:
 
 
 class Peers:
-    """The other members, as this master has seen them. ``has_standby`` is its own setting."""
+    """The other members, as this master has seen them. ``has_standby`` is this master's setting."""
 
     def __init__(
         self, *, has_standby: bool = False, supervision: Supervision | None = None
@@ -93,11 +96,11 @@ class Peers:
         self._was_blind = others is None
 
     def has_beaten(self, epoch: str) -> bool:
-        """Whether this master has seen an epoch write to this database, or it ran in this place."""
+        """Whether an epoch was seen writing to this database, or held this directory's lock."""
         return epoch in self._beaten or self._has_same_lock(epoch)
 
     def is_lively(self, masterid: int) -> bool:
-        """Whether a member has just beaten, or is a twin that lives."""
+        """Whether a member has just written a beat, or is a live twin."""
         peer = self.by_id.get(masterid)
         # The end of an epoch changes the row too, but is no beat.
         if peer is None or peer.seen.member.epoch is None:
@@ -123,7 +126,7 @@ class Peers:
         return not any(map(self.is_lively, self.by_id))
 
     def is_foreign(self, member: Member) -> bool:
-        """Whether another member has just beaten, and is no twin."""
+        """Whether another member, which is not a twin, has just written a beat."""
         return self.is_lively(member.masterid) and not self._is_twin(self.by_id[member.masterid])
 
     def suspects(self) -> list[Peer]:
@@ -180,7 +183,10 @@ class Peers:
         return self._is_of_this_directory(peer.seen.member)
 
     def _is_of_this_directory(self, member: Member) -> bool:
-        """A new container has another host name, and so another home."""
+        """Whether a member ran in this directory.
+
+        The lock counts too, because a new container has another host name, and so another home.
+        """
         is_at_home = self._supervision is not None and member.home == self._supervision.home
         return is_at_home or self._has_same_lock(member.epoch)
 

@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 PERIOD_S = 0.2
 """How often the cluster is asked about a suspect, in seconds."""
 EXPIRY_S = 600
-"""After this time without a heartbeat, Buildbot expires a master without the plug-in."""
+"""After this time without a heartbeat, Buildbot expires a master without the plugin."""
 TAKEN_OVER = ("holdfast", "builds", "taken")
 """The message that tells a master its epoch has ended, in case it cannot reach the database."""
 
 
 class Superseded(Withheld):
-    """Another master continues this take-over."""
+    """Another master continues this takeover."""
 
 
 class Takeovers:
@@ -61,10 +61,10 @@ class Takeovers:
         self._busy: set[int] = set()
         """The masters that this master is currently taking over from."""
         self.last: dict[str, Any] | None = None
-        """This master's last take-over, for operators."""
+        """This master's last takeover, for operators."""
 
     async def expire(self, forceHouseKeeping: bool = False) -> None:  # noqa: ARG002, N803
-        """Replaces Buildbot's ``expireMasters``, and expires only masters without the plug-in.
+        """Replaces Buildbot's ``expireMasters``, and expires only masters without the plugin.
 
         Buildbot would also expire live members after a database outage.
         """

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Twins:
-    """Looks for such masters."""
+    """Finds the earlier masters of this directory."""
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 THOROUGH = 5
 """Every nth sweep also repeats failed passes, and checks unfinished buildsets."""
 BUILDSET_AGE_MAX_S = 7 * 86_400
-"""Older buildsets are left alone, because a site may have many from before the plug-in."""
+"""Older buildsets are left alone, because a site may have many from before the plugin."""
 
 
 class Backlog:
@@ -81,7 +81,7 @@ class Backlog:
     def _read_version(self, conn: sa.Connection) -> object:
         """Returns a value that changes with each new request, and each write of a member.
 
-        Other writes, such as those of a master without the plug-in, are noticed within a minute,
+        Other writes, such as those of a master without the plugin, are noticed within a minute,
         because Buildbot's own heartbeat is a write.
         """
         newest = sa.select(sa.func.max(self._master.db.model.buildrequests.c.id))

@@ -80,7 +80,7 @@ class Outbox:
         self._entries: deque[_Entry] = deque()
         self._bytes = 0
         self.is_urgent = False
-        """Whether a message waits that other masters act on, and not only their browsers."""
+        """Whether a waiting message is meant for other masters, and not only for their browsers."""
         self.dropped = 0
         """The number of messages dropped because they were too old or the outbox was full."""
 

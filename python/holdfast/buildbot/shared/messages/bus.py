@@ -29,7 +29,7 @@ CLASS_NAME = "holdfast.buildbot.Messages"
 GATHER_S = 0.03
 """How long a message waits to be batched, in seconds. Limits a master's rate of cluster writes."""
 LAZY_S = 0.3
-"""How long messages wait that are only for browsers, such as new lines of a log, in seconds."""
+"""How long a message for browsers, such as a new log line, waits to be batched, in seconds."""
 
 
 class _Objects(NamedTuple):
@@ -99,7 +99,10 @@ class Bus:
         await forgetting.addTimeout(BRIEF_S, self._clock, lambda *_: None)
 
     def deliver_held(self) -> None:
-        """Delivers the batches whose senders were just seen to beat, and logs new strangers."""
+        """Delivers the held batches whose senders have now written a beat.
+
+        Logs new unknown senders.
+        """
         released, strangers = self._senders.release(self._clock.seconds())
         for sender, value in released:
             self._unpack(sender, value)

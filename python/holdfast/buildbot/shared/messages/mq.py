@@ -17,7 +17,7 @@ class HoldfastMQ(SimpleMQ):
     """Delivers each message to this master at once, and to the others through the cluster."""
 
     bus: Bus | None = None
-    """Set by the plug-in while it runs."""
+    """Set by the plugin while it runs."""
     divert: Callable[[tuple[str, ...], Any, list[Any]], list[Any]] | None = None
     """Gets each message with its consumers, and returns those that it does not serve itself."""
 

@@ -39,7 +39,7 @@ class _Held(NamedTuple):
 
 
 class Senders:
-    """The masters that beat in this database, and the batches of those that have yet to.
+    """The masters that write beats to this database, and the held batches of all other senders.
 
     A member for which ``is_twin`` holds needs no beat: its supervisor vouches for it.
     """
@@ -47,7 +47,7 @@ class Senders:
     def __init__(self, is_twin: Callable[[Member], bool] = lambda _: False) -> None:
         self._is_twin = is_twin
         self._first: set[Member] | None = None
-        """The rows of the first read. They prove nothing."""
+        """The rows of the first read. They do not show that their masters are alive."""
         self._beating: dict[str, tuple[Member, float]] = {}
         """The row of each sender, and when it was last read."""
         self._watched_s = 0.0
@@ -79,7 +79,10 @@ class Senders:
 
     @property
     def is_settled(self) -> bool:
-        """Whether :attr:`has_legacy` is known. It is not while a legacy row may still change."""
+        """Whether :attr:`has_legacy` is known.
+
+        It is unknown while a legacy row may still change.
+        """
         if self._first is None:
             return False
         has_row = any(not member.sends_epoch for member in self._first)
@@ -96,7 +99,7 @@ class Senders:
         return False
 
     def release(self, now: float) -> tuple[list[tuple[str, bytes]], set[str]]:
-        """Returns the held batches that count after a sighting, and the new strangers."""
+        """Returns the held batches that count after a sighting, and the new unknown senders."""
         held, self._held = self._held, deque()
         batches, strangers = [], set()
         for one in (one for one in held if now - one.at <= AGE_MAX_S):

@@ -61,7 +61,7 @@ class Waits:
                 adapter.schedulers.consumer_of(scheduler)(key, {"bsid": bsid, "results": results})
 
     async def _is_confirmed(self, key: Any) -> bool:
-        """False for the end of a build request that the database does not know to have ended."""
+        """False for a message about a request's end that the database does not confirm."""
         if not tuplematch.matchTuple(key, ("buildrequests", None, "complete")):
             return True
         request = await self._master.db.buildrequests.getBuildRequest(int(key[1]))

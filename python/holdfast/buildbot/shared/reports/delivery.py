@@ -43,7 +43,10 @@ SECOND_S = 4.0
 """How long a master leaves a free row to the master with the lowest id, in seconds. That keeps the
 start and the end of a build in order."""
 KEPT_MAX = 500
-"""How many messages that no row can hold wait in memory. The oldest are dropped."""
+"""The limit on messages that wait in memory because no row can hold them.
+
+The oldest are dropped.
+"""
 _NO_MESSAGE = object()
 
 
@@ -82,7 +85,7 @@ class Reports:
         self._gated: set[int] = set()
         """The reporters that run only on the active master."""
         self._kept: dict[tuple[int, str], Any] = {}
-        """Messages by their rows."""
+        """The messages that their rows cannot hold, by row."""
         self._in_flight: dict[int, set[str]] = {}
         self._free_since: dict[_Row, float] = {}
         self._is_idle = False
@@ -106,7 +109,7 @@ class Reports:
         self._gated = {await state.getObjectId(name, REPORTS_CLASS) for name in names}
 
     def keep(self, objectid: int, name: str, message: Any) -> None:
-        """Keeps the message of one of this master's rows, which cannot hold it."""
+        """Keeps a message in memory, because its row cannot hold it."""
         self._kept[objectid, name] = message
         if len(self._kept) > KEPT_MAX:
             del self._kept[next(iter(self._kept))]

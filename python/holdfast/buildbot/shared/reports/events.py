@@ -135,7 +135,7 @@ class Events:
 
 
 def _storable(key: batches.Key, message: Any) -> tuple[Any, bool]:
-    """Returns what a row holds of a message, and whether a reporter needs no more than that."""
+    """Returns the part of a message that fits a row, and whether a reporter needs no more."""
     if message is _READ_LATER:
         return None, True
     try:

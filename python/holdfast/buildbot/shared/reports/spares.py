@@ -18,7 +18,7 @@ EVENTS_MAX = 10_000
 
 
 class _Event(NamedTuple):
-    """Both are sets of the objects of reporters."""
+    """An event's unsent reports and its spares, each as a set of the reporters' object ids."""
 
     unsent: set[int]
     spares: set[int]
@@ -68,6 +68,9 @@ class Spares:
         return set() if self._events[name].unsent else self._events[name].spares
 
     def forget(self, name: str) -> None:
-        """Follows a deletion. Until then, a sweep must not free the spares."""
+        """Forgets an event after its rows were deleted.
+
+        Until then, a sweep must not free the spares.
+        """
         if name in self._events and not self._events[name].unsent:
             del self._events[name]

@@ -1,4 +1,4 @@
-"""Checks a record against what Buildbot's tables say of its build, and of the builds since."""
+"""Checks a record against Buildbot's rows for the recorded build and for later builds."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PREPARATIONS = ("worker_preparation", "locks_acquire", NOTICE)
 
 
 def bad_result(step: Any) -> str:
-    """Returns the obstacle that a step's result is."""
+    """Returns the reason why a step's result prevents resuming."""
     return f"the step {step.name!r} ended with {statusToString(step.results)}"
 
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.retries.records import Records
 
 VARIABLE = "the variable"
-"""Begins the name of an input that is a variable of ``master.cfg``."""
+"""The prefix in the name of an input that is a variable of ``master.cfg``."""
 _SHUTDOWN = "Master Shutdown"
 """The reason with which a stopping master stops its builds."""
 _OUTCOMES = {SUCCESS: "succeeded", WARNINGS: "ended with warnings", SKIPPED: "also skipped"}
@@ -70,7 +70,7 @@ class Progress:
         self._inputs = {**definition, **self._memory.inputs(), "the list of requests": requests}
         self._done: list[dict[str, Any]] = []
         self._record = Record(build.buildid, "no step had finished")
-        """The last one written."""
+        """The last record that was written."""
         self._process: str | None = None
         self._obstacle = _unfit(self._worker)
         """Why no later step of this build is recorded."""
@@ -172,7 +172,7 @@ class Progress:
         return encode(saved)
 
     async def _unless_repeatable(self, index: int) -> str | None:
-        """Returns the obstacle that an interruption of a planned step is."""
+        """Returns why the build could not resume if a planned step were interrupted."""
         if index == len(self._planned) or is_repeatable(self._planned[index], self._repeatable):
             return None
         name = await self._build.render(self._planned[index].name)
@@ -285,7 +285,10 @@ def _unfit(worker: Any) -> str | None:
 
 
 def _why(error: Exception) -> str:
-    """Returns the obstacle that an error is. An unexpected one is logged, and fails no build."""
+    """Turns an error into a reason for starting over.
+
+    An unexpected error is logged, and does not fail the build.
+    """
     if isinstance(error, Unsafe):
         return str(error)
     note_failure(defer.fail(error), "checking whether a build can be resumed")

@@ -1,8 +1,4 @@
-"""Tells which steps may run a second time on what their first run has left.
-
-A command such as ``make`` does not repeat its finished work, nor the output of that work. So a step
-that judges its output could pass the second time, where an undisturbed run fails.
-"""
+"""Tells which steps may run again in the directory that their interrupted run has left."""
 
 from __future__ import annotations
 
@@ -19,7 +15,7 @@ from buildbot.steps.trigger import Trigger
 from holdfast.buildbot import adapter
 
 _SHELLS = (shell.ShellCommand, shell.WarningCountingShellCommand, ShellSequence, CMake)
-"""Without an observer, their result is that of the exit codes."""
+"""The steps whose result depends only on exit codes, unless they have a log observer."""
 _DO_ALL_AGAIN = (
     Source,
     Trigger,

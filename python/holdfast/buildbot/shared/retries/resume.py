@@ -40,7 +40,7 @@ class Resumption:
         self._mask: Mask = str
         self._repeatable: set[str | type] = set()
         self._running: dict[int, Progress] = {}
-        """By the id of the build."""
+        """The progress of the running builds, by build id."""
         self._has_records = True
         self.pruning = Loop(master.reactor, "deleting records of steps", self._prune, PRUNE_S)
         self.loops = [self.pruning, self._returns.loop]

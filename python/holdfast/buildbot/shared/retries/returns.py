@@ -22,9 +22,12 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.retries.records import Records
 
 WAIT_MIN_S = 10.0
-"""With less ``build_grace``, a worker would have no time to connect again."""
+"""The shortest wait, in seconds, so that a worker can reconnect even with a low ``build_grace``."""
 LOST_S = 30.0
-"""How long a retry waits for a worker that a living master has lost. It may be gone for good."""
+"""How long a retry waits for a worker that a living master has lost.
+
+The worker may never return.
+"""
 TURN_S = 600.0
 """How long a connected worker stays reserved until a busy master first looks at its builder."""
 
@@ -59,7 +62,7 @@ class Returns:
         self.builders: dict[str, Any] = {}
         """The configurations of the builders that resume, by name."""
         self._waits: dict[int, _Wait] = {}
-        """By the id of the interrupted build."""
+        """The waits for workers, by the id of the interrupted build."""
         self._refused: dict[str, dict[int, _Reservation]] = {}
         """The builders that had to wait, and the reservations at that time."""
         self.loop = Loop(master.reactor, "ending the reservations of workers", self._wake, 1.0)

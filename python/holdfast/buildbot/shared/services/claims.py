@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 H = TypeVar("H", bound=Holder)
 
 EVICTION_S = 3.0
-"""How long :meth:`Claims.evict` waits for work in hand, in seconds."""
+"""How long :meth:`Claims.evict` waits for running work, in seconds."""
 
 
 class Claims:
@@ -109,7 +109,7 @@ class Claims:
             spawn(holder.hand_over(), f"handing over {holder.service.name!r}")
 
     async def evict(self) -> None:
-        """Takes the claims from the resting services that do not release them soon."""
+        """Takes the claims away from resting services that do not release them in time."""
         held = self.holders(Holder)
         await wait_until(self._master.reactor, lambda: not any(x.tenure for x in held), EVICTION_S)
         await _all(held, lambda one: one.evict(), "releasing")

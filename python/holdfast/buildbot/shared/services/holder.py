@@ -73,7 +73,7 @@ class Holder:
         self.is_heir = False
         """Whether the current tenure began later than the start of the service."""
         self.adopt_again: Callable[[Any], None] = lambda _service: None
-        """Gets the service if it starts again after its stop."""
+        """Called with the service if it starts again after its stop."""
         self._changing = Lock()
         self._is_reconfiguring = False
 
@@ -85,7 +85,7 @@ class Holder:
         self.patches.wrap(self.service, adapter.activity.RECONFIGURE, self._reconfigure)
 
     async def adopt_running(self) -> None:
-        """Takes charge of a service that runs without the plug-in. It keeps its claim."""
+        """Takes charge of a service that runs without the plugin. It keeps its claim."""
         await rest(self.service)
         await finish_polls(self.service)
         await self._deactivate()
@@ -112,7 +112,7 @@ class Holder:
             await self._release()
 
     async def leave(self, is_last: Callable[[], bool]) -> None:  # noqa: ARG002
-        """Hands the service over because the master stops, perhaps as the last with the plug-in."""
+        """Hands the service over at a stop. This may be the last master with the plugin."""
         await self.hand_over()
 
     async def hand_back(self) -> None:

@@ -34,7 +34,7 @@ _BY_REPOSITORY = {"BitbucketPullrequestPoller", "GitHubPullrequestPoller"}
 """Buildbot's pollers that name their objects after a repository."""
 SLACK_S = 600
 """If a master has used the database for this long after a poll in the cluster was due, it has run
-without the plug-in. In seconds; allows for clocks that differ."""
+without the plugin. In seconds; allows for clocks that differ."""
 
 
 async def detect(master: BuildMaster, site: Rows) -> bool:
@@ -60,10 +60,10 @@ async def detect(master: BuildMaster, site: Rows) -> bool:
 
 @dataclass
 class _Progress:
-    """The rows to write."""
+    """The pollers' progress, as rows to write."""
 
     values: list[tuple[int, StateItem]] = field(default_factory=list)
-    """With the ids of their objects in the database."""
+    """The state values, with the ids of their objects in the database."""
     marks: dict[str, str] = field(default_factory=dict)
 
 
@@ -169,7 +169,7 @@ class Migration:
 
 
 def _is_json(value: bytes) -> bool:
-    """Other programs may use the namespace, too."""
+    """Whether a value is JSON. Other programs may store other values in the namespace."""
     try:
         json.loads(value.decode())
     except ValueError:

@@ -80,7 +80,7 @@ class Registry:
         self._set(wanted)
 
     async def leave(self) -> None:
-        """Deletes this master's row, because the plug-in is removed."""
+        """Deletes this master's row, because the plugin is removed."""
         await self.loop.stop()
         await self._master.db.pool.do_with_transaction(self._books.forget, self._master.masterid)
 

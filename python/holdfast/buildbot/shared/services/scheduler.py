@@ -47,7 +47,10 @@ ATTEMPTS = 3
 """How often the database may refuse the work on one change before it is skipped. Outages do not
 count. After an error of the site's code, the change is skipped at once."""
 LEAVING_S = 10.0
-"""How long a stop works on a backlog of changes, in seconds. The last master's: on each change."""
+"""How long a stop works on a backlog of changes, in seconds.
+
+On the last master, the limit applies to each change.
+"""
 LAZY_S = 300.0
 """How often a ledger is written if the scheduler has only ignored changes, in seconds."""
 UPSTREAM = "upstream"
@@ -244,7 +247,7 @@ class Scheduler(Holder):
     def _may_call_itself(self) -> bool:
         """Whether the running unit may be waiting for this call of ``activate`` or ``deactivate``.
 
-        A plain callback has no context, so any call counts that the plug-in cannot have made.
+        A plain callback has no context, so every call counts unless the plugin may have made it.
         """
         if self._unit is None:
             return False

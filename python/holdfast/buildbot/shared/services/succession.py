@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 OVERLAP_S = 3600.0
 """How long a predecessor may run beside its successor, in seconds: a rolling update."""
 KEPT_NAME_OVERLAP_S = 60.0
-"""The same for a master that has kept its name over a restart, and so may do that again."""
+"""The overlap for a predecessor that has restarted under one name, and so may do that again."""
 
 
 def candidates(name: str, known: Mapping[int, str]) -> dict[int, str]:

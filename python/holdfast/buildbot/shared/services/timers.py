@@ -30,7 +30,10 @@ class _Fired:
 
 
 def _is_firing(timer: Any) -> bool:
-    """Otherwise the site's code has made the call, perhaps from a unit that waits for it."""
+    """Whether the timer itself makes this call.
+
+    Otherwise the site's code does, perhaps from a unit of work that waits for the result.
+    """
     return bool(getattr(timer, "called", False))
 
 

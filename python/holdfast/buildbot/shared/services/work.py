@@ -42,7 +42,10 @@ class UnitOfWork:
         self.held: Held = {}
         """The state that the unit has set and that is not stored yet."""
         self.is_over = False
-        """Whether it has ended. Code that it has started may still run, and is still fenced."""
+        """Whether the unit has ended.
+
+        Code that it has started may still run, and is still fenced.
+        """
 
     def run(self, function: Call, /, *args: Any, **kwargs: Any) -> defer.Deferred[Any]:
         """Calls a function as a part of this unit."""
@@ -50,7 +53,10 @@ class UnitOfWork:
         return mine.run(function, *args, **kwargs)
 
     async def attempt(self, function: Call, /, *args: Any) -> Any:
-        """Runs the site's code. If that raises, the state that it has set stays, as on stock."""
+        """Runs the site's code.
+
+        State that the code has set stays even if it raises, as on stock Buildbot.
+        """
         try:
             return await self.run(function, *args)
         except Exception as error:
@@ -63,7 +69,7 @@ class UnitOfWork:
         self.tenure.end()
 
     def abandon_after_outage(self, failure: Failure) -> Failure:
-        """An errback. Buildbot's caches can pass on the time-out of another caller's read."""
+        """An errback. Buildbot's caches can pass on the timeout of another caller's read."""
         if is_our_outage(failure.value):
             self.abandon()
         return failure

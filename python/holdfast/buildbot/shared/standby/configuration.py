@@ -35,7 +35,7 @@ class Configuration:
         self.whole: str | None = None
         """The digest of all parts, once it is known."""
         self.reported: str | None = None
-        """The same, if it can be compared with those of all other masters."""
+        """:attr:`whole`, if it can be compared with those of all other masters."""
         self.remarks: list[str] = []
         """Says what differs from the active master's configuration."""
 

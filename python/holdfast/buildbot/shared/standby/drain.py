@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 TURN_S = 20.0
 """How long a master keeps the turn for requests that it is still looking at, in seconds."""
 ENTRY_S = 30.0
-"""How long it keeps the turn for builds that have started and are about to enter, in seconds."""
+"""How long a master keeps the turn for started builds that are about to take locks, in seconds."""
 BUSY_S = 5.0
 """How long rounds stay frequent after a share has changed, in seconds."""
 BUILDS_SHOWN_MAX = 20
@@ -154,7 +154,10 @@ class Drain:
             await self._master.db.pool.do_with_transaction(self._rows.publish, name, share)
 
     async def _stop_entering(self) -> None:
-        """Buildbot retries a build whose worker's lock is refused after its start."""
+        """Gives up the turn, after waiting for the starting builds to take their locks.
+
+        Buildbot would retry a build whose worker's lock is refused after its start.
+        """
         master = self._master
         await wait_until(master.reactor, lambda: not self._builds.is_choosing, TURN_S)
 

@@ -1,8 +1,8 @@
 """Gives each message to the site's services once, while they move to another master.
 
 The old master mutes its services, and sends :data:`CLOSED` in the same turn. From there on, each
-standby holds the messages. The heir gives them to each service when that has started. All other
-consumers get their messages at once.
+standby holds the messages. The heir gives them to each service once that service has started. All
+other consumers get their messages at once.
 
 Buildbot's queue does not know who subscribes. A consumer counts as a service's if it is one of its
 methods, or if it subscribes while the services start.
@@ -29,9 +29,12 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.messages.batches import Key
 
 CLOSED = ("holdfast", "services", "closed")
-"""The sender's services get no later message. It lists the workers that they know as connected."""
+"""Announces that the sender's services get no later message.
+
+The body lists the workers that those services know as connected.
+"""
 OPENED = ("holdfast", "services", "opened")
-"""The sender is the heir, so the other standbys need not hold anything."""
+"""Announces that the sender is the heir, so the other standbys need not hold anything."""
 HELD_S = 60.0
 HELD_MAX = 20_000
 """How long and how many messages are held. A build of ten steps makes about 300."""
@@ -53,7 +56,7 @@ class ServiceEvents:
         self._owners: dict[Any, Any] = {}
         """The services' consumers, each with its service if that is known."""
         self._waiting: set[Any] = set()
-        """Those that have yet to get the held messages."""
+        """The consumers that have not received the held messages yet."""
         self._held: list[Message] | None = None
         self._limit: Any = None
         if isinstance(self._queue, HoldfastMQ):
@@ -73,7 +76,7 @@ class ServiceEvents:
         spawn(self._follow_starts(), "giving the services their messages")
 
     async def drain(self) -> None:
-        """Stops the services. The heir must hear of that before it finds the role free."""
+        """Stops the services. The heir must get :data:`CLOSED` before it finds the role free."""
         self._stop_holding()
         self._is_open = False
         # The other consumers may belong to something that goes on running here.

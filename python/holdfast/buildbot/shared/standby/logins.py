@@ -1,8 +1,8 @@
-"""Decides how a hand-over waits for starting latent instances, which would log in at the heir.
+"""Decides how a handover waits for starting latent instances, which would log in at the heir.
 
-At first no further instance starts, so that a moment without one comes soon. But an instance may
-never log in. So the others then start again, and after a limit the drain begins all the same. The
-builds that still wait have run no step, and are retried.
+At first no further instance starts, so that there is soon a moment when none is starting. But an
+instance may never log in. So other instances may start again after a while, and after a time limit
+the drain begins anyway. The builds that still wait have run no step, and are retried.
 """
 
 from __future__ import annotations
@@ -23,11 +23,14 @@ if TYPE_CHECKING:
 HOLD_S = 15.0
 """How long no instance starts, at the beginning of the wait and before its limit, in seconds."""
 LIMIT_S = 300.0
-"""Enough for a cloud to boot a machine, and within the time-out of a unit's reload, in seconds."""
+"""The longest wait, in seconds.
+
+It is enough for a cloud to boot a machine, and less than the timeout of a unit's reload.
+"""
 
 
 class Logins:
-    """The wait of one master."""
+    """One master's wait for its starting latent instances."""
 
     def __init__(self, master: BuildMaster) -> None:
         self._master = master
@@ -52,7 +55,7 @@ class Logins:
         return self._waited_s >= LIMIT_S or not self._builds()
 
     def warnings(self) -> list[str]:
-        """Says what the hand-over waits for."""
+        """Says what the handover waits for."""
         if self._since is None or not (builds := self._builds()):
             return []
         name = builds[0].workerforbuilder.worker.name

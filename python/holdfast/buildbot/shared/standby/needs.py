@@ -73,7 +73,7 @@ async def needed_requests(master: BuildMaster, heir: Share | None) -> frozenset[
 
 
 class Waiting:
-    """Who waits for whom, at one moment."""
+    """The dependencies between builds and requests, at one moment."""
 
     def __init__(
         self,

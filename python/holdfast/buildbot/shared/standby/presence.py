@@ -1,4 +1,4 @@
-"""Tells services of workers as one master would. It has no clock and does no IO.
+"""Orders the workers' events for services, as a single master would. No clock and no IO.
 
 A worker that moves leaves one master and logs in at another. The heir's services never saw its
 first login, and may hear of the second one before the logout.
@@ -29,7 +29,7 @@ class Presence:
         return [(("workers", id_, _CONNECTED), data) for id_, data in self._logins.items()]
 
     def unknown(self, logins: list[Message]) -> list[Message]:
-        """Returns those of another master's :meth:`connected` that are news here."""
+        """Returns the logins in another master's :meth:`connected` that are unknown here."""
         return [(tuple(key), data) for key, data in logins if key[1] not in self._logins]
 
     def told(self, key: tuple[str, ...], data: Any) -> list[Message]:

@@ -1,9 +1,9 @@
 """Lets a scheduler that a deploy has renamed continue where the old name has ended.
 
 A standby's *new* schedulers, which the active master lacks, have had a ledger since its start. If
-the active master has *old* ones, which the standby lacks, those are taken for their former names.
-The standby then marks as handled what all the old ones have finished. It does so all the time,
-because their ledgers are deleted soon after their master's end.
+the active master has *old* ones, which the standby lacks, the old ones count as the former names of
+the new ones. The standby then marks as handled what all the old ones have finished. It does so all
+the time, because their ledgers are deleted soon after their master's end.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.services.registry import Registry
 
 WAIT_S = 10.0
-"""How long each side of a hand-over waits for the old schedulers, in seconds. What they have not
+"""How long each side of a handover waits for the old schedulers, in seconds. What they have not
 finished by then is left to the new ones."""
 PAUSE_S = 0.25
 
 
 class Renames:
-    """One master's side of it."""
+    """One master's part in continuing renamed schedulers."""
 
     def __init__(
         self, master: BuildMaster, registry: Registry, claims: Claims, ledgers: Rows
@@ -50,20 +50,20 @@ class Renames:
         """The id of the last master that was seen in the role."""
 
     async def follow(self, view: View) -> None:
-        """Keeps the new schedulers up with the old ones."""
+        """Advances the ledgers of the new schedulers as far as the old ones have come."""
         if view.active is not None:
             self._active = view.active.masterid
             await self._advance()
 
     async def take_over(self) -> None:
-        """Does that until the old ones have stopped, before this master claims the role."""
+        """Follows the old schedulers until they stop, before this master claims the role."""
         clock = steady(self._master.reactor)
         until = clock.seconds() + WAIT_S
         while await self._advance() and clock.seconds() < until:
             await task.deferLater(clock, PAUSE_S)
 
     async def hand_over(self, view: View) -> None:
-        """Brings the schedulers that an heir lacks to the newest change, so that they end alike."""
+        """Brings the schedulers that the heir lacks to the newest change, so all end there."""
 
         async def catch_up(holder: Scheduler) -> None:
             async with holder.turn:
@@ -111,7 +111,11 @@ class Renames:
     def _after(
         self, conn: sa.Connection, ledger: Ledger, done: list[Ledger], timers: list[int]
     ) -> Ledger:
-        """Leaves open what waits: changes for these schedulers' timers, and upstream buildsets."""
+        """Returns a ledger advanced past the finished work.
+
+        Changes that wait for these schedulers' timers stay open, and so do pending upstream
+        buildsets.
+        """
         model = self._master.db.model
         changeid, buildsets = model.changes.c.changeid, model.buildsets.c
         kept = model.scheduler_changes.c
