@@ -2,7 +2,7 @@
 //! name the damaged file and say what to do. It never starts with missing or wrong data.
 //!
 //! In particular, a flipped bit in the log must not silently drop the writes after it.
-// guarantee: cluster-identity
+// guarantee: disk-faults-are-contained
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

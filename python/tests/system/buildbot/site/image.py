@@ -68,7 +68,9 @@ def prepared(suite, commit=None):
 
 
 def _package(source, program, directory):
-    _run(source / "scripts/dev/package-deb", program, directory)
+    # Releases up to 0.7.0 have the script in scripts/, later ones in scripts/dev/.
+    (script,) = source.glob("scripts/**/package-deb")
+    _run(script, program, directory)
     wheel = ("build", "--target=wheel", "--directory", directory)
     _run_base("hatchling", *wheel, cwd=source / "python")
 
