@@ -232,21 +232,24 @@ class Separate:
         use = None
         while use is not self._database.use:
             use = self._database.use
-            why = self._why_idle(use)
-            if why is not None:
-                note(why)
-                telling = defer.Deferred.fromCoroutine(self._tell(why))
-                note_failure(telling, "telling why this master owns nothing")
-            if use is Use.OWN:
-                await self._replace_others()
-            if use is Use.UNCLEAR or use is Use.SILENT:
-                await self._ownership.suspend()
-            elif (use is Use.SHARED) is self._is_in_place:
-                # Buildbot's own lock: no change source is added or removed meanwhile.
-                async with self.master.initLock:
-                    await (self._step_back() if self._is_in_place else self._take_over())
-            if use is Use.OWN and self._database.use is use:
-                self._ownership.resume()
+            await self._adapt_to(use)
+
+    async def _adapt_to(self, use: Use) -> None:
+        why = self._why_idle(use)
+        if why is not None:
+            note(why)
+            telling = defer.Deferred.fromCoroutine(self._tell(why))
+            note_failure(telling, "telling why this master owns nothing")
+        if use is Use.OWN:
+            await self._replace_others()
+        if use is Use.UNCLEAR or use is Use.SILENT:
+            await self._ownership.suspend()
+        elif (use is Use.SHARED) is self._is_in_place:
+            # Buildbot's own lock: no change source is added or removed meanwhile.
+            async with self.master.initLock:
+                await (self._step_back() if self._is_in_place else self._take_over())
+        if use is Use.OWN and self._database.use is use:
+            self._ownership.resume()
 
     async def _tell(self, why: str) -> None:
         await self._cluster.tell(why)

@@ -20,14 +20,14 @@ _HAS_NO_REQUEST = """not exists (
     select 1 from buildrequests r where r.buildsetid = buildsets.id and +r.complete = 0)"""
 
 
-def adopt(tables: Tables, checkpoint: Checkpoint, masterid: int) -> None:
-    """Makes the work of a checkpoint the only unfinished work."""
+def adopt(tables: Tables, checkpoint: Checkpoint, masterid: int, writer: str) -> None:
+    """Makes the work in a checkpoint of the master ``writer`` the only unfinished work."""
     drop(tables)
     number_builders(tables, checkpoint)
     for changeid, change in part(checkpoint, "change").items():
         _add_change(tables, int(changeid), change)
     for buildid, build in part(checkpoint, "build").items():
-        _add_build(tables, int(buildid), build, masterid)
+        _add_build(tables, int(buildid), build, masterid, writer)
     for bsid, buildset in part(checkpoint, "set").items():
         _add_buildset(tables, int(bsid), buildset, checkpoint[f"requests/{bsid}"])
     _set_schedulers(tables, checkpoint)
@@ -136,10 +136,16 @@ def _add_change(tables: Tables, changeid: int, change: dict[str, Any]) -> None:
         tables.put("change_properties", {**one, **key})
 
 
-def _add_build(tables: Tables, buildid: int, build: dict[str, Any], masterid: int) -> None:
+def _add_build(
+    tables: Tables, buildid: int, build: dict[str, Any], masterid: int, writer: str
+) -> None:
     row = {**build["row"], "id": buildid}
     if row["complete_at"] is None:
         row.update(complete_at=int(time.time()), results=RETRY)
+    # Release 0.7.0 does not write the key. A build that has come back may have the remark already.
+    if build.get("has_logs"):
+        remark = f" (logs on {writer})"
+        row["state_string"] = row["state_string"].removesuffix(remark) + remark
     if tables.has("builds", buildid):
         # A result that no checkpoint has does not count, because its request is built again.
         statement = """update builds set results = :results, complete_at = :complete_at,

@@ -22,7 +22,7 @@ from holdfast.buildbot.gates.locks import Locks
 from holdfast.buildbot.gates.ports import Ports
 from holdfast.buildbot.gates.services import Services
 from holdfast.buildbot.gates.workers import Workers
-from holdfast.buildbot.separate.checkpoints import adopting, local, moves, notices
+from holdfast.buildbot.separate.checkpoints import adopting, blame, local, moves, notices
 from holdfast.buildbot.separate.checkpoints.intake import Intake
 from holdfast.buildbot.separate.checkpoints.interrupted import Interrupted
 from holdfast.buildbot.separate.checkpoints.journal import Journal
@@ -109,10 +109,14 @@ class Duties:
         """Whether giving up the role would interrupt nothing."""
         return not self._is_busy and bool(self._clock.seconds() >= self._busy_at + IDLE_S)
 
-    def preferred(self, head: Head) -> str | None:
+    def preferred(self, default: str | None) -> str | None:
         """Returns the master that should have the role."""
         named = plugins_in(self._master.config)[0].preferred
-        return head.first if named is None else named or None
+        return default if named is None else named or None
+
+    def digest(self, head: Head) -> str | None:
+        """Returns the digest of this master's configuration, if it is known."""
+        return self._layout.digest_for(head.site)
 
     def warnings(self) -> list[str]:
         """Says what is held back, for operators."""
@@ -157,6 +161,8 @@ class Duties:
         """Takes the work of a checkpoint, or without a head its own, and writes a checkpoint."""
         last, masterid, began = look.head, self._master.masterid, self._clock.seconds()
         head, found = await self._move(moves.take, last, look.checkpoint, look.own, masterid)
+        if last is not None and not look.own.has_written(last):
+            await blame.shorten(self._master, self._database, found, look.own.top)
         self._database.floor = head.floor
         self._schedulers.inherit(found)
         self._steps.inherit(found)

@@ -10,11 +10,13 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.activity import running
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.gates.digests import digests_of, whole_of
 from holdfast.buildbot.separate.checkpoints.duties import Duties
 from holdfast.buildbot.separate.checkpoints.role import State
 from holdfast.buildbot.separate.checkpoints.tenure import ROLE
+from holdfast.buildbot.separate.database import Use
 from holdfast.buildbot.separate.layout import Separate
 
 if TYPE_CHECKING:
@@ -27,6 +29,8 @@ class WithStandby(Separate):
 
     _duties: Duties | None = None
     _whole: str | None = None
+    _doubt: str | None = None
+    """Why this master does not know yet whether it has its database to itself."""
 
     @property
     def has_role(self) -> bool:
@@ -36,7 +40,11 @@ class WithStandby(Separate):
     @property
     def has_cleaned_up(self) -> bool:
         """Whether the requests of this database's former masters are settled."""
-        return bool(self._replacing.called)
+        return bool(self._replacing.called) and self._doubt is None
+
+    def digest_for(self, site: str) -> str | None:
+        """Returns the configuration's digest. It may cover tokens, so the site's id salts it."""
+        return self._whole and whole_of({site: self._whole})
 
     def owned(self) -> set[str]:
         """See :meth:`Separate.owned`."""
@@ -85,6 +93,22 @@ class WithStandby(Separate):
             self._whole = await spawn(self._digest(master.config), "digesting the configuration")
         await super()._take_over()
 
+    async def _adapt_to(self, use: Use) -> None:
+        if use is Use.UNCLEAR and self._duties is None:
+            # Each start on a copy of a running master's database comes here. Without a lease, the
+            # master would count as down.
+            self._doubt = (
+                f"is starting, and waits for about a minute: {', '.join(self._database.others)} is "
+                "marked active in this master's database, which is normal for a copy"
+            )
+            note(self._doubt)
+            self._ownership.resume()
+        else:
+            try:
+                await super()._adapt_to(use)
+            finally:
+                self._doubt = None
+
     def _may_claim(self) -> bool:
         return self._duties is not None and self._duties.role.is_active
 
@@ -105,12 +129,13 @@ class WithStandby(Separate):
         if duties is None:
             return status
         role = duties.role
-        status.update(held=duties.warnings(), takeover=duties.takeover)
+        status.update(
+            held=[*filter(None, [self._doubt]), *duties.warnings()], takeover=duties.takeover
+        )
         if role.site is not None and not role.is_stopping:
             status["role"] = "active" if role.is_active else "standby"
             status["workers"] = sum(one.conn is not None for one in master.workers)
-            # The digests may cover tokens, so the site's id salts them.
-            status["configuration"] = self._whole and whole_of({role.site.site: self._whole})
+            status["configuration"] = self.digest_for(role.site.site)
         return status
 
     def _wake(self) -> None:

@@ -26,6 +26,8 @@ T = TypeVar("T")
 
 COPY = "checkpoint"
 """The key of a checkpoint that the cluster has not taken."""
+JOINED = "joined"
+"""The key of the last site that the database has joined empty, or as another master's copy."""
 _OBJECT = {"name": "site", "class_name": CLASS}
 _UNREAD = frozenset(
     {"steps", "logs", "logchunks", "build_properties", "build_data", "test_results", "masters"}
@@ -49,7 +51,7 @@ def put(tables: Tables, key: str, value: Any) -> None:
 def own(tables: Tables, name: str) -> Own:
     """Describes the database of the master with this name."""
     schema = tables.value("select version_num from alembic_version")
-    return Own(name, _membership(tables), schema, max(tables.tops().values()))
+    return Own(name, _membership(tables), schema, max(tables.tops().values()), get(tables, JOINED))
 
 
 def record(tables: Tables, membership: Membership) -> None:
@@ -132,6 +134,9 @@ class Local:
             # SQLite counts on from the highest id.
             if self.floor and _tables(conn).tops()[table] < self.floor:
                 row = {IDS[table]: self.floor, **row}
+            if table == "changes" and (row.get("parent_changeids") or 0) < self.floor:
+                # Another master may have built that parent, or later changes; see `blame`.
+                row = {**row, "parent_changeids": None}
             if table == "builds" and row.get("builderid") in self.numbers:
                 row = {**row, "number": max(row["number"], self.numbers[row["builderid"]] + 1)}
         return statement, rows, row

@@ -26,7 +26,7 @@ def join(tables: Tables, head: Head, checkpoint: Checkpoint, own: Own) -> None:
         _newer_copy(tables, head)
         adopting.drop(tables)
     adopting.number_builders(tables, checkpoint)
-    local.record(tables, Membership(head.site, master=own.name))
+    _enter(tables, head, own)
 
 
 def take(
@@ -45,13 +45,21 @@ def take(
         return head, {}
     checkpoint = _newer_copy(tables, last) or checkpoint
     if last.schema == own.schema:
-        adopting.adopt(tables, checkpoint, masterid)
+        adopting.adopt(tables, checkpoint, masterid, last.master)
     else:
         # upgrade-master has converted the rows from which the checkpoint was read.
         adopting.free(tables)
         checkpoint = {key: one for key, one in checkpoint.items() if not key.startswith("set/")}
-    local.record(tables, Membership(last.site, master=own.name))
+    _enter(tables, last, own)
     return continued(last, own), checkpoint
+
+
+def _enter(tables: Tables, head: Head, own: Own) -> None:
+    if not own.has_founded(head):
+        local.put(tables, local.JOINED, head.site)
+        if own.name == head.first and own.membership.master != own.name:
+            note("with a new database, this master is not preferred unless preferred= names it")
+    local.record(tables, Membership(head.site, master=own.name))
 
 
 def _newer_copy(tables: Tables, last: Head) -> Checkpoint | None:

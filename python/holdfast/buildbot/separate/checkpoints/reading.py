@@ -29,7 +29,10 @@ _REQUEST = ("id", "builderid", "priority", "waited_for", "submitted_at", *_RESUL
 # A cross join fixes the order of the tables, so that SQLite never scans the history.
 _REQUESTS = f"""select s.id, s.{", s.".join(_RESULT)}, r.{", r.".join(_REQUEST)}
     from buildsets s cross join buildrequests r on r.buildsetid = s.id where """
-_SIBLINGS = """select b.id from buildsets s cross join buildrequests r on r.buildsetid = s.id
+# A report on a buildset compares each of its builds with the builder's previous result.
+_SIBLINGS = f"""select b.id, (select id from builds where builderid = b.builderid
+        and number < b.number and results != {RETRY} order by number desc limit 1)
+    from buildsets s cross join buildrequests r on r.buildsetid = s.id
     cross join builds b on b.buildrequestid = r.id where s.complete = 0"""
 _LAST = "(select {} from builds where builderid = b.id {} order by number desc limit 1)"
 _BUILDERS = f"""select name, id, {_LAST.format("number", "")}, {_LAST.format("id", "")},
@@ -73,7 +76,7 @@ class _Reading:
     def all(self, debts: Debts) -> Checkpoint:
         now, run = self._now, self._tables.run
         self._requests("s.complete = 0")
-        self._builds.update(one for (one,) in run(_SIBLINGS))
+        self._builds.update(one for pair in run(_SIBLINGS) for one in pair)
         for name, builderid, number, *last in run(_BUILDERS):
             now[f"builder/{name}"] = {"id": builderid, "number": number or 0}
             self._builds.update(last)
@@ -207,10 +210,12 @@ class _Reading:
             for request in rows("buildrequests", "id", row["buildrequestid"]):
                 worker = value("select name from workers where id = ?", row.pop("workerid"))
                 has_ended = row["complete_at"] is not None
+                has_steps = bool(value("select 1 from steps where buildid = ? limit 1", buildid))
                 return {
                     "row": row if has_ended else {**row, "state_string": "interrupted"},
                     "set": request["buildsetid"],
                     "worker": worker or "unknown",
+                    "has_logs": has_steps or not has_ended,
                     "properties": rows("build_properties", "buildid", buildid) if has_ended else [],
                 }
         return None

@@ -48,7 +48,8 @@ LOOK_S = 5.0
 FAILING_S = 10.0
 """How long the active master may fail to use its database, in seconds."""
 REST_MAX_S = 300.0
-"""The pause after a master has failed in the role doubles up to this many seconds."""
+"""The pause after a master has failed in the role doubles up to this many seconds.
+It is reset when the master has not failed for as long."""
 CHOICE_S = 30.0
 """How long a person's choice waits for the role, in seconds. It must not decide a later case."""
 KEEP, DROP = "holdfast-keep-work", "holdfast-drop-work"
@@ -97,7 +98,7 @@ class Role:
         self.site: Head | None = None
         """A head of the site that this master leads or stands by for; None if it cannot."""
         self.obstacle: str | None = None
-        """Why this master cannot go on, and what to do about it."""
+        """Why this master cannot go on or hand over, and what to do about it."""
         self.is_stopping = False
         self._lease: LeaseHolder | None = None
         self._look: tuple[object, float, Look] | None = None
@@ -156,17 +157,20 @@ class Role:
 
     async def _serve(self, tenure: Tenure) -> None:
         await self._duties.serve(tenure)
-        self._say(None)
         self._discard_choice()
         wish = self._board.get(notices.WISH)
         if wish != self._wish[0]:
             self._wish = (wish, self._now())
-        heir = self._duties.preferred(tenure.head)
-        is_wanted = (wish.get("master"), wish.get("tenure")) == (heir, tenure.head.tenure)
+        head = tenure.head
+        heir = self._duties.preferred(head.first)
+        is_fresh = self._now() < self._wish[1] + 2 * WISH_S
+        is_wanted = is_fresh and (wish.get("master"), wish.get("tenure")) == (heir, head.tenure)
+        why = _mismatch(self._duties.digest(head), wish.get("digest")) if is_wanted else None
+        self._say(why and f"stays active although {heir} is preferred, because {why}")
         if self._is_ending:
             await self._duties.turn_off(tenure)
             await self._turn_off(keeps_work=True)
-        elif is_wanted and self._now() < self._wish[1] + 2 * WISH_S and self._duties.is_idle:
+        elif is_wanted and why is None and self._duties.is_idle:
             await self._hand_over(tenure, f"{heir} is preferred", heir)
 
     async def _pause(self, tenure: Tenure) -> None:
@@ -255,9 +259,12 @@ class Role:
         self._say(None)
         self._discard_choice()
         is_due = now >= max(self._ready_at + HOME_S, self._wished_at + WISH_S)
-        if is_due and not has_claim and self._duties.preferred(head) == me:
-            self._wished_at = now
-            await self._board.put(notices.WISH, master=me, tenure=head.tenure, at=now)
+        preferred = self._duties.preferred(me if look.own.has_founded(head) else None)
+        if is_due and not has_claim and preferred == me:
+            self._wished_at, digest = now, self._duties.digest(head)
+            await self._board.put(
+                notices.WISH, master=me, tenure=head.tenure, at=now, digest=digest
+            )
         if head.heir not in (None, me) and vacant_s < HEAD_START_S:
             return True
         return head.master != me and now < self._outage_at + HEAD_START_S
@@ -357,6 +364,8 @@ class Role:
         if self.tenure is not None:
             await self._stand_down(self.tenure, "this master has failed")
         await self._ownership.withdraw(ROLE)
+        if now > self._rest_until + REST_MAX_S:
+            self._rest_s = 0.0
         self._rest_s = min(max(LOOK_S, 2 * self._rest_s), REST_MAX_S)
         self._rest_until, self._ready_at = self._now() + self._rest_s, math.inf
         self.site, self._look = None, None
@@ -371,3 +380,18 @@ class Role:
         if obstacle is not None and len(kinds) > 1:
             note(obstacle)
         self.obstacle = obstacle
+
+
+def _mismatch(mine: str | None, theirs: str | None) -> str | None:
+    """Says why a master with the other digest might ignore work that this master would build."""
+    if mine is None or theirs is None:
+        return (
+            "their configurations cannot be compared. Give both the same release of Holdfast, "
+            "and look for errors in twistd.log"
+        )
+    if mine != theirs:
+        return (
+            "their configurations differ. Give both the same files, and reconfigure them. If the "
+            "files are the same, start all masters with PYTHONHASHSEED=0"
+        )
+    return None

@@ -79,6 +79,13 @@ class Own:
     schema: str
     top: int
     """The highest id in use; 0 without a history."""
+    joined: str | None = None
+    """The last site that the database has joined empty, or as another master's copy."""
+
+    def has_founded(self, head: Head) -> bool:
+        """Whether this is a site's first master, and still has the database that it began with."""
+        is_own = self.membership.master == self.name or self.membership.founding == head.site
+        return self.name == head.first and is_own and self.joined != head.site
 
     def belongs_to(self, head: Head) -> bool:
         """Whether the ids in the database mean what they mean in a checkpoint."""

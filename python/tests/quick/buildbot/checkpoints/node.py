@@ -100,6 +100,7 @@ class Link(Cluster):
         self.master_name = self._me = name
         self.client = SimpleNamespace(context=Context(self), engine=self, namespace="")
         self._state = State(self.client.context)
+        self.idle = None
         self.is_cut, self.gets_notices = False, True
         self.held, self.calls = [], []
         self.faults = {}
@@ -157,6 +158,9 @@ class Link(Cluster):
         for key in values:
             tell(object_id, key)
         return defer.Deferred()
+
+    async def tell(self, why):
+        self.idle = why
 
     def close(self):
         pass

@@ -184,9 +184,9 @@ class Master:
         self.hook("r")
         assert step in self.running
 
-    def finish(self, step):
+    def finish(self, step, results=0):
         self.holds.discard(step)
-        self.running.pop(step).callback(0)
+        self.running.pop(step).callback(results)
         self.site.wait()
 
     @contextlib.contextmanager

@@ -96,8 +96,11 @@ class Master:
     async def withdraw(self, _source):
         self.cluster.queue = [one for one in self.cluster.queue if one.master is not self]
 
-    def preferred(self, head):
-        return head.first
+    def preferred(self, default):
+        return default
+
+    def digest(self, _head):
+        return "same"
 
     def has_file(self, name):
         return name in self.files

@@ -92,6 +92,18 @@ def test_hook_in_a_stalled_masters_socket_goes_before_the_inbox(site, a, b):
     assert (a.hook("old").code, a.changes) == (200, ["old", "new"])
 
 
+def test_heir_that_stalls_in_its_takeover_puts_the_inbox_first(site, a, b):
+    a.link.gets_notices = False
+    assert b.hook("old").code == 200
+    delay = b.link.faults[CHECKPOINT] = defer.Deferred()
+    a.kill()
+    with b.stalling():
+        site.wait(intake.STALL_S + 1)
+    assert b.changes == []
+    b.link.faults.clear(), delay.callback(None), site.wait(intake.SOCKETS_S / 2)
+    assert (b.hook("new").code, b.changes) == (200, ["old", "new"])
+
+
 def test_standby_refuses_hooks_after_a_stall_and_without_the_cluster(site, a, b):
     with b.stalling():
         site.wait(intake.STALL_S + 1)

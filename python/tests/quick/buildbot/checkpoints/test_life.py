@@ -141,6 +141,20 @@ def test_first_checkpoint_waits_for_the_requests_of_former_masters(site):
     assert a.role == "active"
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_master_with_a_copied_database_is_alive_and_says_why_it_waits(site, is_shared):
+    a = site.start("a", **QUEUEING)
+    b = site.start("b", a.database, **QUEUEING)
+    a.kill()
+    assert (b.role, "is marked active in this master's database" in b.warnings) == (None, True)
+    b.sql(f"update masters set last_active = last_active + {is_shared} where id = 1")
+    site.wait(70)
+    if is_shared:
+        assert (b.role, "uses the same database" in b.link.idle) == (None, True)
+    else:
+        assert (b.role, b.warnings, b.link.idle) == ("active", "", None)
+
+
 def test_slow_start_shows_a_standby_without_a_role(site):
     a = site.create("a", **QUEUEING)
     with site.blocking(layout.threads, "deferToThread"):
@@ -208,7 +222,11 @@ def test_role_goes_to_the_preferred_master_only_after_the_work_in_hand(site, wor
     a = site.start("a", plugin={"preferred": "b"}, **({} if needs_worker else QUEUEING))
     with work(site, a):
         tenure = a.checkpoint()["head"]["tenure"]
-        site.run(Board(a.link, None).put(WISH, master="b", tenure=tenure))
+        site.run(
+            Board(a.link, None).put(
+                WISH, master="b", tenure=tenure, digest=a.status["configuration"]
+            )
+        )
         assert a.role == "active"
     if needs_worker:
         assert (a.role, a.results) == ("active", [SUCCESS])

@@ -286,11 +286,22 @@ def test_failed_master_rests_longer_each_time_and_then_adopts(site):
     assert (b.adoptions, b.ends, cluster.wait(), cluster.head.first) == (2, 0, ["b"], "a")
 
 
+def test_rest_is_short_again_after_a_healthy_period(site):
+    cluster, a, b = site
+    cluster.kill(b)
+    for _ in range(7):
+        a.error = OSError("disk is full")
+        assert cluster.wait(role.FAILING_S + 1) == []
+        a.error = None
+        assert cluster.wait(role.LOOK_S + 1) == ["a"]
+        cluster.wait(role.REST_MAX_S)
+
+
 def test_wish_counts_only_for_the_preferred_master_and_the_present_tenure(site):
     cluster, a, _ = site
     a.is_idle = True
     for master, tenure in (("b", cluster.head.tenure), ("a", "earlier")):
-        cluster.notices[notices.WISH] = {"master": master, "tenure": tenure}
+        cluster.notices[notices.WISH] = {"master": master, "tenure": tenure, "digest": "same"}
         assert (cluster.wait(), a.ends) == (["a"], 0)
 
 

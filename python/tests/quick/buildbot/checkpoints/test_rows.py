@@ -35,7 +35,7 @@ class Database:
         return json.loads(text_of(self.run(reading.read, before or {}, debts)))
 
     def adopt(self, checkpoint):
-        self.run(adopting.adopt, checkpoint, 1)
+        self.run(adopting.adopt, checkpoint, 1, "a")
 
     def builder(self, name):
         return wait(self.db.builders.findBuilderId, name)
@@ -261,5 +261,5 @@ def test_checkpoint_leaves_out_deleted_rows_old_parents_and_foreign_state(a, b):
 def test_returning_master_keeps_its_build_but_not_a_result_that_the_checkpoint_lacks(a):
     buildid, checkpoint = a.build(*a.buildset("x"), "x"), a.read()
     wait(a.db.builds.finishBuild, buildid, SUCCESS)
-    a.run(adopting.adopt, checkpoint, 2)
+    a.run(adopting.adopt, checkpoint, 2, "a")
     assert a.sql("select results, masterid from builds") == [(RETRY, 1)]

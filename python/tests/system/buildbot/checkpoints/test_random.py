@@ -77,7 +77,7 @@ def test_three_masters_under_random_faults(site, tmp_path):
     chance, is_over, faults = random.Random(seed), threading.Event(), 0
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(run_cluster(elections=QUICK_ELECTIONS))
-        rig = stack.enter_context(Rig(site, tmp_path, cluster, "abc", preferred=None)).start()
+        rig = stack.enter_context(Rig(site, tmp_path, cluster, "abc", preferred="a")).start()
         threads = stack.enter_context(ThreadPoolExecutor())
         sending = threads.submit(send, rig, random.Random(seed + 1), is_over)
         stack.callback(is_over.set)
