@@ -22,7 +22,7 @@ _PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
 _REQUIREMENTS = ROOT / "python/requirements/buildbot.txt"
 _PACKAGES = (
     "systemd,systemd-sysv,dbus,iproute2,openssh-server,prometheus-node-exporter,"
-    "curl,haproxy,keepalived,postgresql,procps,python3-venv,rsync"
+    "curl,haproxy,keepalived,postgresql,procps,python3-venv,rsync,sqlite3"
 )
 _PROGRAMS = ["patroni[psycopg2-binary]==4.*", "buildbot[bundle]==4.3.*"]
 _PREPARE = f"""

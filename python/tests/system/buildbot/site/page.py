@@ -20,6 +20,11 @@ def blocks(heading, commit=None):
     """Returns the place and the commands of each block under a heading, today or in a commit."""
     show = ["git", "-C", ROOT, "show", f"{commit}:{RELEASED_PAGE}"]
     text = subprocess.check_output(show, text=True) if commit else (ROOT / PAGE).read_text()
+    return blocks_in(text, heading)
+
+
+def blocks_in(text, heading):
+    """As :func:`blocks`, for the text of any page."""
     sections = re.split(r"^##+ ", text, flags=re.M)
     [section] = [one for one in sections if one.startswith(f"{heading}\n")]
     found = re.findall(r"```sh\n# [io]n ([^,\n]+)[^\n]*\n(.*?)```", section, re.S)
