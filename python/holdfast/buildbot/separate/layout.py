@@ -1,11 +1,11 @@
 """The layout with one database per master, in which the masters share their change sources.
 
-Buildbot starts its services before its change sources and schedulers, so the plug-in is in place
-when those ask for their claims and state. If a reconfiguration adds the plug-in, running change
-sources stop and claim again in the cluster. If it removes the plug-in, they claim again in the
+Buildbot starts its services before its change sources and schedulers, so the plugin is in place
+when those ask for their claims and state. If a reconfiguration adds the plugin, running change
+sources stop and claim again in the cluster. If it removes the plugin, they claim again in the
 master's own database. The same happens when another master joins or leaves that database.
 
-The plug-in replaces ``master.db.changesources``, ``master.db.state``, ``master.db.pool.do``, and
+The plugin replaces ``master.db.changesources``, ``master.db.state``, ``master.db.pool.do``, and
 both ``addChange`` methods. It does not replace ``db.masters`` and ``db.schedulers``, because local
 tables refer to their ids.
 """
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 
 class Separate:
-    """The plug-in's work on a master that has its own database.
+    """The plugin's work on a master that has its own database.
 
     If several masters use the database, it does nothing and logs the reason.
     """

@@ -1,4 +1,7 @@
-"""Changes a database's unfinished work, without messages. No build or scheduler may be running."""
+"""Changes a database's unfinished work, without announcing the changes.
+
+No build or scheduler may be running.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,10 @@ def cancel_stuck(tables: Tables, masterid: int) -> int:
 
 
 def free(tables: Tables) -> None:
-    """Frees the requests, and cancels those that a ``Trigger`` awaited, since it runs again."""
+    """Frees the requests.
+
+    Cancels those that a ``Trigger`` step awaited, because that step runs again.
+    """
     is_awaited = """parent_buildid is not null and exists (
         select 1 from buildrequests where buildsetid = buildsets.id and waited_for)"""
     awaited = f"select id from buildsets where complete = 0 and {is_awaited}"
@@ -60,7 +66,7 @@ def free(tables: Tables) -> None:
 
 
 def drop(tables: Tables) -> None:
-    """Cancels all unfinished work, because another master has it."""
+    """Cancels all unfinished work, because another master has taken it over."""
     _cancel(tables, "buildrequests", "1")
     _cancel(tables, "buildsets", "1")
     tables.run("delete from scheduler_changes")

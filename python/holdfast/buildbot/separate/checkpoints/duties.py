@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from holdfast.lease import LeaseHolder
 
 IDLE_S = 2.0
-"""How long nothing must have happened before the role goes back, in seconds."""
+"""How long the master must be idle before it returns the role to the preferred one, in seconds."""
 END_S = 60.0
 """How long a master that has left the role may take to stop its work, besides ``sigtermTime``."""
 STOP_S = 5.0
@@ -127,23 +127,23 @@ class Duties:
         return [*filter(None, [self.role.obstacle]), *failed, *held]
 
     def has_file(self, name: str) -> bool:
-        """Whether a person has made a file in the master's directory."""
+        """Whether an operator has created this file in the master's directory."""
         return Path(self._master.basedir, name).exists()
 
     def remove_files(self) -> list[str]:
-        """Removes those files, and returns their names."""
+        """Removes the operator's decision files, and returns their names."""
         found = list(filter(self.has_file, (KEEP, DROP)))
         for name in found:
             Path(self._master.basedir, name).unlink()
         return found
 
     def how(self, name: str) -> str:
-        """Says how to make one."""
+        """Returns the instruction for creating a decision file."""
         path = shlex.quote(str(Path(self._master.basedir, name).absolute()))
         return f"run on {self._master.hostname}: touch {path}"
 
     async def look(self, lease: LeaseHolder) -> Look:
-        """Reads the last checkpoint, in the cluster of a lease."""
+        """Reads the last checkpoint from the cluster that issued a lease."""
         cluster = lease.context.cluster or ""
         journal = Journal(Shelf(self._context.of(cluster), "journal"))
         own = await self._database.run(local.own, self._name)
@@ -154,11 +154,14 @@ class Duties:
             return Look(cluster, own, journal, {}, None, str(error))
 
     async def join(self, head: Head, look: Look) -> None:
-        """Makes this master's database that of a standby."""
+        """Turns this master's database into a standby's database."""
         await self._move(moves.join, head, look.checkpoint, look.own)
 
     async def adopt(self, look: Look, claim: Claim) -> Tenure:
-        """Takes the work of a checkpoint, or without a head its own, and writes a checkpoint."""
+        """Adopts the work of a checkpoint, and writes a new checkpoint.
+
+        Without a head, the master adopts the work in its own database.
+        """
         last, masterid, began = look.head, self._master.masterid, self._clock.seconds()
         head, found = await self._move(moves.take, last, look.checkpoint, look.own, masterid)
         if last is not None and not look.own.has_written(last):
@@ -202,7 +205,7 @@ class Duties:
             await master.data.updates.maybeBuildsetComplete(bsid)
 
     def open(self) -> None:
-        """Lets workers, builds and change sources in."""
+        """Opens the gates for workers, builds and change sources."""
         self._ports.open()
         self._workers.open()
         self._apply()
@@ -272,7 +275,7 @@ class Duties:
         await self.role.stop()
 
     def remove(self) -> None:
-        """Ends the loops. The gates stay as they are, without waits that nothing would end."""
+        """Ends the loops, and the waits that nothing else would end. The gates stay as they are."""
         self.loop.stop()
         self._ticking.stop()
         self._watching.cancel()

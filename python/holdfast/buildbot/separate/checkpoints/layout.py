@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class WithStandby(Separate):
-    """The plug-in's work on a master that has its own database, and a role."""
+    """The plugin's work on a master that has its own database, and a role."""
 
     _duties: Duties | None = None
     _whole: str | None = None

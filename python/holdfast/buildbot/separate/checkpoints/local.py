@@ -36,14 +36,14 @@ _UNREAD = frozenset(
 
 
 def get(tables: Tables, key: str) -> Any:
-    """Returns one of the plug-in's values, or None."""
+    """Returns one of the plugin's values, or None."""
     query = """select value_json from objects o join object_state s on objectid = o.id
         where o.name = ? and class_name = ? and s.name = ?"""
     return json.loads(tables.value(query, *_OBJECT.values(), key) or "null")
 
 
 def put(tables: Tables, key: str, value: Any) -> None:
-    """Stores one of those values."""
+    """Stores one of the plugin's values."""
     row = {"objectid": tables.find("objects", _OBJECT), "name": key, "value_json": text_of(value)}
     tables.put("object_state", row)
 
@@ -67,7 +67,7 @@ def leave(tables: Tables) -> None:
 
 
 def is_member(tables: Tables) -> bool:
-    """Whether the database belongs to a site. It leaves if its seal is broken."""
+    """Whether the database belongs to a site. A broken seal ends the membership."""
     if _membership(tables).site is None:
         return False
     sealed = get(tables, "seal")

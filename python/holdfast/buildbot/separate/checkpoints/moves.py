@@ -34,7 +34,7 @@ def take(
 ) -> tuple[Head, Checkpoint]:
     """Returns the head of a new tenure, and the checkpoint that it starts from.
 
-    Without the last head, it founds a site on the database's own work.
+    Without the last head, it creates a site from the database's own work.
     """
     if last is None:
         if own.membership.site is None and (stuck := adopting.cancel_stuck(tables, masterid)):

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 BLAMED_MAX = 50
 BLAMED_BYTES_MAX = 256 << 10
-"""Limit the earlier changes that go with a source stamp, which only a blame list needs."""
+"""The limits on the earlier changes that go with a source stamp, which only a blame list needs."""
 _RESULT = ("complete", "complete_at", "results")
 _REQUEST = ("id", "builderid", "priority", "waited_for", "submitted_at", *_RESULT)
 # A cross join fixes the order of the tables, so that SQLite never scans the history.
@@ -48,10 +48,10 @@ _HAS_OWN_BUILD = f"""select 1 from (
 
 @dataclass(frozen=True)
 class Debts:
-    """What the schedulers have only in memory."""
+    """The pending work that the schedulers have only in memory."""
 
     objects: frozenset[tuple[str, str]] = frozenset()
-    """The objects that have their state: a name, and a class without its module."""
+    """The schedulers' state objects: a name, and a class without its module."""
     changes: dict[str, list[int]] = field(default_factory=dict)
     """The changes that each scheduler has not finished with."""
     upstream: dict[int, list[int]] = field(default_factory=dict)

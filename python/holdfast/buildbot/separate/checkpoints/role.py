@@ -38,11 +38,14 @@ if TYPE_CHECKING:
 HEAD_START_S = 8.0
 """How long the role is left to its last holder after an outage, and to a named heir, in seconds."""
 SUSPECT_S = 300.0
-"""How long it is left to a master whose build may silence each master in turn, in seconds."""
+"""How long the role is left to a master whose build may kill each master in turn, in seconds."""
 HOME_S = 30.0
 """How long the preferred master stands by before it asks for the role, in seconds."""
 WISH_S = 2.0
-"""How often it repeats that, in seconds. A wish counts for twice as long."""
+"""How often the preferred master repeats its request, in seconds.
+
+A request is valid for twice as long.
+"""
 LOOK_S = 5.0
 """How often a master that cannot go on reads the checkpoint again, in seconds."""
 FAILING_S = 10.0
@@ -51,9 +54,12 @@ REST_MAX_S = 300.0
 """The pause after a master has failed in the role doubles up to this many seconds.
 It is reset when the master has not failed for as long."""
 CHOICE_S = 30.0
-"""How long a person's choice waits for the role, in seconds. It must not decide a later case."""
+"""How long an operator's decision file waits for the role, in seconds.
+
+An old file must not decide a later case.
+"""
 KEEP, DROP = "holdfast-keep-work", "holdfast-drop-work"
-"""The files with which a person decides, in the master's directory."""
+"""The files with which an operator decides, in the master's directory."""
 
 
 class State(enum.Enum):
@@ -61,10 +67,10 @@ class State(enum.Enum):
 
     STANDBY = enum.auto()
     CHANGING = enum.auto()
-    """It has the work, but takes no more, and starts no step."""
+    """The master has the unfinished work, but accepts no more, and starts no step."""
     ACTIVE = enum.auto()
     PAUSED = enum.auto()
-    """It has lost the claim, and knows of no heir."""
+    """The master has lost the claim, and knows of no heir."""
     OFF = enum.auto()
 
 
@@ -96,7 +102,7 @@ class Role:
         self.state = State.STANDBY
         self.tenure: Tenure | None = None
         self.site: Head | None = None
-        """A head of the site that this master leads or stands by for; None if it cannot."""
+        """A head of the site that this master leads or stands by for; None if it can do neither."""
         self.obstacle: str | None = None
         """Why this master cannot go on or hand over, and what to do about it."""
         self.is_stopping = False
@@ -150,7 +156,7 @@ class Role:
             await self._fail(error)
 
     async def stop(self) -> None:
-        """Gives up the role for good. Set :attr:`is_stopping` first, and end the rounds."""
+        """Gives up the role permanently. Set :attr:`is_stopping` first, and end the rounds."""
         if self.tenure is not None:
             await self._hand_over(self.tenure, "this master is stopping")
         await self._ownership.withdraw(ROLE)
@@ -221,7 +227,7 @@ class Role:
             await self._take(look if verdict is Verdict.ADOPT else look._replace(head=None), claim)
 
     async def _read(self, lease: LeaseHolder, claim: Claim | None) -> Look:
-        """Under a claim, always reads. Otherwise only if the checkpoint may have a new writer."""
+        """Reads the checkpoint: always under a claim, and otherwise if it may have a new writer."""
         cause, now = (lease, self._board.get(notices.ACTIVE)), self._now()
         if claim is None and self._look is not None:
             before, at, look = self._look
@@ -299,7 +305,7 @@ class Role:
             note(f"{name} is removed without effect, because the site can go on without a choice")
 
     async def _take(self, look: Look, claim: Claim) -> None:
-        """Adopts a checkpoint. Without a head, founds a site on this master's database."""
+        """Adopts a checkpoint. Without a head, creates a site from this master's database."""
         self._look, self._attempted = None, look.head
         tenure = await self._duties.adopt(look, claim)
         self._duties.remove_files()

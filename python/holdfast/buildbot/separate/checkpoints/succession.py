@@ -32,7 +32,7 @@ class Head:
     """The lowest id that this tenure gives to a new row."""
     parent: str | None = None
     parent_top: int = 0
-    """Databases of the parent site belong to this one, unless they have higher ids than this."""
+    """Databases of the parent site belong to this site, unless they have ids above this value."""
     cluster: str = ""
     fence: int = 0
     count: int = 0
@@ -40,11 +40,11 @@ class Head:
     top: int = 0
     """The highest id in use."""
     is_suspect: bool = False
-    """Whether a request is running that has been cut off with its master twice."""
+    """Whether a running request has already been interrupted twice by the loss of its master."""
     is_final: bool = False
     """Whether the master gives up the role in good order."""
     heir: str | None = None
-    """The master for which it does that."""
+    """The master to which the role is handed over."""
     is_off: bool = False
     """Whether the master goes on without ``standby=True``."""
 
@@ -65,9 +65,9 @@ class Membership:
     founding: str | None = None
     """A new site, whose first checkpoint may not have reached the cluster."""
     former: str | None = None
-    """The site that it has left, by running without ``standby=True``."""
+    """The site that the database has left, by running without ``standby=True``."""
     master: str | None = None
-    """Its master's name when it last joined or led the site."""
+    """The name of the database's master when that master last joined or led the site."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,10 @@ class Verdict(enum.Enum):
 
 
 def judge(head: Head | None, own: Own, cluster: str, outdated: str | None) -> Verdict:
-    """Judges the last checkpoint of a cluster. ``outdated`` names a tenure that is known to be."""
+    """Judges the last checkpoint of a cluster.
+
+    ``outdated`` names a tenure that is known to be outdated.
+    """
     if head is None or head.is_off:
         if own.membership.site is None:
             return Verdict.FOUND
