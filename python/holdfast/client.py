@@ -404,7 +404,7 @@ class Client(ClientFacade):
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
             the credential file's only namespace (read now), else ``default``.
-        deadline: the time-out of a call in seconds, including retries, elections and queueing.
+        deadline: the timeout of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
     """
 

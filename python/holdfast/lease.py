@@ -135,7 +135,7 @@ class LeaseHolder(Holding[int]):
     ) -> LeaseHolder:
         """Opens a lease and keeps it alive; see ``Masters.open_lease``.
 
-        Retries within the time-out of a call if an answer arrives too late to be useful. With a
+        Retries within the timeout of a call if an answer arrives too late to be useful. With a
         grace, the lease ends early if this process dies or loses its connection: within the grace
         after a node has noticed it, instead of after the ttl. In return, a holder that reaches no
         node or no leader for almost as long as the grace treats its lease as lost. So choose a
@@ -224,7 +224,7 @@ class LeaseHolder(Holding[int]):
 
     @property
     def context(self) -> Context:
-        """The client, with its time-out capped at the lease's remaining time."""
+        """The client, with its timeout capped at the lease's remaining time."""
         return self._context.at_most(self.life.remaining())
 
     async def claim(self, changesource_id: int) -> Fence:

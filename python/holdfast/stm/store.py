@@ -222,7 +222,7 @@ class Store:
 
         Raises:
             ConcurrentUpdate, BusyRetry: other programs kept interfering, there was no leader, or
-                the transaction waited for a change until the time-out; nothing was written.
+                the transaction waited for a change until the timeout; nothing was written.
             CommitUncertain: the last run may have been applied, or may still be applied; ``commit``
                 of the error settles the outcome.
             Unavailable: no node answered a read in time; nothing was written.
