@@ -9,11 +9,11 @@ use super::{Command, empty_namespace, help};
 use crate::cluster::local::Places;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
-    changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
-    object, state, status, stm, trust, ui, watch,
+    changesource, clients, config, doctor, form, guarded, init, join, lock, master, members,
+    namespace, object, state, status, stm, trust, ui, watch,
 };
 use crate::output::{Exit, Outcome, Output};
-use crate::playground::local::{self, down, failover, logs, network, ps, up};
+use crate::playground::local::{self, down, failover, logs, masters, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
 use crate::system::{container, program};
@@ -30,7 +30,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Completions { shell } => Ok(help::completions(*shell, output)),
         Command::Help { topic } => help::help(topic, output),
         Command::Version => Ok(help::version(output)),
-        Command::Guarded(args) => lock::guard::become_command(args),
+        Command::Guarded(args) => guarded::guard::become_command(args),
         // The benchmark runs many clients in one process, so it uses all cores.
         Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
         Command::Up(_) if container::is_first() => Err(container::no_local_cluster()),
@@ -53,13 +53,14 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::State(args) => wait(state::run(args, output)),
         Command::Changesource(args) => wait(changesource::run(args, output)),
         Command::Lock(args) => wait(lock::run(args, output)),
-        Command::Guard(args) => wait(lock::guard::run(args)),
+        Command::Guard(args) => wait(guarded::guard::run(args)),
         Command::Master(args) => wait(master::run(args, output)),
         Command::Stm(args) => wait(stm::run(args, output)),
         Command::Object(args) => wait(object::run(args, output)),
         Command::Namespace(args) => wait(namespace::run(args, output)),
         Command::Watch(args) => wait(watch::run(args, output)),
-        Command::StandIn(args) => wait(failover::stand_in(args)),
+        Command::StandIn(args) => wait(failover::scene::stand_in(args)),
+        Command::Work(args) => wait(masters::work::run(args)),
         Command::Network(args) => wait(network::process::run(args)),
     }
 }

@@ -17,12 +17,12 @@ use crate::cluster::ClusterArgs;
 use crate::cluster::local::LocalNameArgs;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
-    changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
-    object, state, status, stm, trust, ui, watch,
+    changesource, clients, config, doctor, form, guarded, init, join, lock, master, members,
+    namespace, object, state, status, stm, trust, ui, watch,
 };
 use crate::output::Format;
 use crate::output::codes::EXIT_TABLE;
-use crate::playground::local::{self, down, failover, logs, network, up};
+use crate::playground::local::{self, down, failover, logs, masters, network, up};
 use crate::playground::{bench, demo};
 use crate::serve;
 
@@ -50,13 +50,13 @@ pub(crate) enum Command {
     Up(up::UpArgs),
     /// Stop the local cluster; keeps its data unless --purge is given
     Down(down::DownArgs),
-    /// List the nodes of the local cluster
+    /// List the nodes and masters of the local cluster
     Ps(LocalNameArgs),
     /// Print the logs of the local cluster
     Logs(logs::LogsArgs),
-    /// Kill, stop, partition or slow down nodes of the local cluster
+    /// Add, kill, pause or partition nodes of the local cluster, and fail over its masters
     Local(local::LocalArgs),
-    /// Run a demo on three nodes: a create-once race, a leader kill, a fail-over of ownership
+    /// Run a demo on three nodes: a create-once race, a leader kill, a failover of ownership
     Demo(demo::DemoArgs),
     /// Create a one-node cluster without a seed; start it with holdfast serve
     Form(form::FormArgs),
@@ -87,7 +87,7 @@ pub(crate) enum Command {
     Restore(restore::RestoreArgs),
     /// Create a new cluster from a surviving node, after a majority is permanently lost
     Recover(recover::RecoverArgs),
-    /// Read and write object state
+    /// Read and write the values of state objects
     State(state::StateArgs),
     /// List, claim, release and move change sources
     Changesource(changesource::ChangesourceArgs),
@@ -120,13 +120,16 @@ pub(crate) enum Command {
     Version,
     /// Run a demo master that claims a change source, reports the claim, and holds it until killed
     #[command(name = "__master", hide = true)]
-    StandIn(failover::StandInArgs),
-    /// Run the command of holdfast lock, and end it before the lock is lost
+    StandIn(failover::scene::StandInArgs),
+    /// Do numbered jobs, as the command of a local master
+    #[command(name = "__work", hide = true)]
+    Work(masters::work::WorkArgs),
+    /// Run a command, and end it before its lock or claim is lost
     #[command(name = "__guard", hide = true)]
-    Guard(lock::guard::GuardArgs),
-    /// Execute the command of holdfast lock so that it is killed when its guard exits
+    Guard(guarded::guard::GuardArgs),
+    /// Execute a command so that it is killed when its guard exits
     #[command(name = "__guarded", hide = true)]
-    Guarded(lock::guard::GuardedArgs),
+    Guarded(guarded::guard::GuardedArgs),
     /// Run the proxy between the nodes of a local cluster
     #[command(name = "__network", hide = true)]
     Network(network::process::NetworkArgs),

@@ -97,8 +97,8 @@ mod tests {
     /// The error for a bad value must show the usage line, although clap's own message has none.
     #[test]
     fn a_bad_value() {
-        let kill = said("holdfast local kill nobody");
-        assert!(kill.contains("write a node as n2, or leader"), "{kill}");
+        let slow = said("holdfast local slow nobody 1s");
+        assert!(slow.contains("write a node as n2, or leader"), "{slow}");
         for line in ["holdfast --timeout x state get a b", "holdfast state ls --timeout 5"] {
             let said = said(line);
             let verb = if line.contains("get") { "get" } else { "list" };

@@ -29,7 +29,7 @@ pub(crate) struct MasterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MasterVerb {
-    /// List the masters; for Buildbot masters, also show the role, layout, schedulers and last take-over
+    /// List the masters; for Buildbot masters, also show the role, layout, schedulers and last takeover
     #[command(visible_alias = "ls")]
     List {
         /// Also show masters that have been inactive for more than a day; JSON always has them

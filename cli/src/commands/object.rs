@@ -25,7 +25,7 @@ pub(crate) struct ObjectArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ObjectVerb {
-    /// Save a file as a new object and print its id
+    /// Save a file as a new stored object and print its id
     #[command(visible_alias = "put")]
     Save {
         /// The file, at most 64 MiB; - reads stdin
@@ -33,37 +33,37 @@ pub(crate) enum ObjectVerb {
         #[command(flatten)]
         about: AboutArgs,
     },
-    /// Write the bytes of an object to stdout; exit 1 if it does not exist
+    /// Write the bytes of a stored object to stdout; exit 1 if it does not exist
     #[command(visible_alias = "get")]
     Load {
-        /// Id of the object
+        /// Id of the stored object
         id: Id,
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Replace an object with the contents of a file, even if the object was removed
+    /// Replace a stored object with the contents of a file, even if the object was removed
     Replace {
-        /// Id of the object
+        /// Id of the stored object
         id: Id,
         /// The file, at most 64 MiB; - reads stdin
         file: PathBuf,
         #[command(flatten)]
         about: AboutArgs,
     },
-    /// Remove objects; a missing object is not an error
+    /// Remove stored objects; a missing object is not an error
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
-        /// Ids of the objects
+        /// Ids of the stored objects
         #[arg(required = true, value_name = "ID")]
         ids: Vec<Id>,
     },
-    /// List the objects
+    /// List the stored objects
     #[command(visible_alias = "ls")]
     List {
-        /// Only objects of this class
+        /// Only stored objects of this class
         #[arg(long)]
         class: Option<String>,
-        /// Only objects with this metadata; repeatable
+        /// Only stored objects with this metadata; repeatable
         #[arg(long = "meta", value_name = "NAME=VALUE")]
         metadata: Vec<MetadataEntry>,
         #[command(flatten)]
@@ -81,7 +81,7 @@ impl ObjectVerb {
 /// The class and metadata of an object.
 #[derive(Debug, Args)]
 pub(crate) struct AboutArgs {
-    /// Class of the object
+    /// Class of the stored object
     #[arg(long, default_value = "file")]
     pub(crate) class: String,
     /// Metadata that object list can filter by; repeatable

@@ -47,6 +47,15 @@ impl Places {
         self.state_dir.join("cluster.json")
     }
 
+    /// The file that lists the masters.
+    pub(crate) fn masters_file(&self) -> PathBuf {
+        self.state_dir.join("masters.json")
+    }
+
+    pub(crate) fn master_log(&self, name: &str) -> PathBuf {
+        self.state_dir.join("logs/masters").join(format!("{name}.log"))
+    }
+
     /// The file that a command locks while it changes the cluster.
     pub(crate) fn lock_file(&self) -> PathBuf {
         self.state_dir.join("lock")

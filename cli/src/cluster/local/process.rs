@@ -78,6 +78,11 @@ impl ProcessId {
             .map_or(ProcessState::Stopped, |it| ProcessState::of(&it))
     }
 
+    /// The pid, unless the process has exited.
+    pub(crate) fn live_pid(&self) -> Option<i32> {
+        (self.state() != ProcessState::Stopped).then_some(self.pid)
+    }
+
     /// Sends a signal. Returns false if the process has exited.
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<bool> {
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };

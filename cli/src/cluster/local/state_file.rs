@@ -88,8 +88,7 @@ impl LocalNode {
 
     /// The node's pid, if it has a process.
     pub(crate) fn pid(&self) -> Option<i32> {
-        let process = self.process.as_ref()?;
-        (process.state() != ProcessState::Stopped).then_some(process.pid)
+        self.process.as_ref()?.live_pid()
     }
 }
 
@@ -154,10 +153,7 @@ impl LocalCluster {
 
     /// Writes the state file. The lock argument proves that no other command is writing the file.
     pub(crate) fn save(&self, places: &Places, _lock: &Lock) -> Outcome<()> {
-        let path = places.state_file();
-        let text = serde_json::to_string_pretty(self).map_err(|e| Failure::bug(e.to_string()))?;
-        replace_file(&places.state_dir, &path, text.as_bytes())
-            .map_err(|error| Failure::file("write", &path, &error))
+        write_json(places, &places.state_file(), self)
     }
 
     pub(crate) fn node(&self, id: u64) -> Outcome<&LocalNode> {
@@ -247,6 +243,12 @@ fn is_absent_or_empty(dir: &Path) -> bool {
     }
 }
 
+/// Replaces a file in the cluster's state directory.
+pub(super) fn write_json(places: &Places, path: &Path, content: &impl Serialize) -> Outcome<()> {
+    let write = || replace_file(&places.state_dir, path, &serde_json::to_vec_pretty(content)?);
+    write().map_err(|error| Failure::file("write", path, &error))
+}
+
 fn replace_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut aside = tempfile::NamedTempFile::new_in(dir)?;
     aside.write_all(bytes)?;
@@ -256,10 +258,10 @@ fn replace_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn broken(path: &Path, why: &dyn std::fmt::Display) -> Failure {
+pub(super) fn broken(path: &Path, why: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::BadData, format!("cannot use the state file {}", path.display()))
         .cause(why.to_string())
-        .help("move it away; nodes that still run then have to be stopped by their pid")
+        .help("move it away; processes that still run then have to be stopped by their pid")
 }
 
 /// Node ids are written as `n1` in the file.

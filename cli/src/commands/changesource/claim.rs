@@ -1,39 +1,48 @@
 //! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
 //!
-//! `claim` exits at once, so no process remains to renew a lease. The claim therefore gets a lease only if `--ttl` is
-//! given. A claim without a lease lasts until it is released or moved, or until its master is expired.
+//! Without a command, `claim` exits at once, so no process remains to renew a lease. The claim has a lease only if `--ttl`
+//! is given, or if its master has one. A claim without a lease lasts until it is released or moved, or until its master
+//! is expired. `holder.rs` has the form with a command.
 
 use std::time::Duration;
 
-use holdfast_client::{ChangeSource, Claimant, Claimed, Instance, OpenedLease};
+use holdfast_client::{ChangeSource, Claimant, Claimed, HeldBy, Instance, OpenedLease};
 use holdfast_node::schema::owners::{self, Owner};
 use serde_json::{Value, json};
 
+use super::claim_args::ClaimArgs;
 use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome, Output, or_dash, shell};
 use crate::words::{human, millis};
 
 pub(super) async fn claim(
     connection: &Connection,
-    name: &str,
-    master: &str,
-    ttl: Option<Duration>,
+    args: &ClaimArgs,
     output: Output,
 ) -> Outcome<()> {
+    let (name, master) = (args.operands()?.0, args.master.as_str());
     let sources = connection.client.change_sources();
     let id = connection.call(sources.find_id(name)).await?;
-    let claimed = match ttl {
+    let (claimed, has_lease) = match args.ttl {
         None => {
             let master_id = connection.call(connection.client.masters().find_id(master)).await?;
-            connection.call(sources.set_master(id, master_id)).await?
+            let found = connection.call(connection.client.masters().get(master_id)).await?;
+            let has_lease = found.is_some_and(|master| master.lease.is_some());
+            (connection.call(sources.set_master(id, master_id)).await?, has_lease)
         }
         Some(ttl) => {
             let lease = open_lease(connection, master, ttl).await?;
-            connection.call(sources.claim(lease, id)).await?
+            (connection.call(sources.claim(lease, id)).await?, true)
         }
     };
     let fence = granted(name, master, claimed)?;
     say_granted(output, "claimed", name, master, fence);
+    if !has_lease && !args.quiet {
+        output.note(
+            "this claim has no lease, so it will not fail over; for one that does: holdfast \
+             changesource claim NAME --as MASTER -- COMMAND",
+        );
+    }
     Ok(())
 }
 
@@ -43,39 +52,41 @@ async fn open_lease(connection: &Connection, master: &str, ttl: Duration) -> Out
     let instance = Instance::random();
     match connection.call(masters.open_lease(master, &instance, ttl)).await? {
         OpenedLease::Granted(lease) => Ok(lease.id),
-        OpenedLease::HeldBy(held) => Err(Failure::new(
-            Code::LeaseHeld,
-            format!(
-                "{master} has a live lease of another process (lease {}, {} left)",
-                held.lease,
-                human(held.remaining)
-            ),
-        )
+        OpenedLease::HeldBy(held) => Err(name_taken(&held)),
+    }
+}
+
+/// The error for a master's name that has the lease of another process.
+pub(super) fn name_taken(held: &HeldBy) -> Failure {
+    let (master, lease, left) = (&held.name, held.lease, human(held.remaining));
+    let what = format!("{master} has a live lease of another process (lease {lease}, {left} left)");
+    Failure::new(Code::LeaseHeld, what)
         .help(format!(
             "wait for it, or end it: {}",
             shell::command("master expire", &[master], &[])
         ))
-        .field("lease", held.lease)
-        .field("lease_remaining_ms", millis(held.remaining))),
-    }
+        .field("lease", lease)
+        .field("lease_remaining_ms", millis(held.remaining))
 }
 
 /// Returns the fence if the claim was granted. Otherwise returns an error that names the current owner.
 pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64> {
     match claimed {
         Claimed::Granted { token } => Ok(token),
-        Claimed::AlreadyClaimed(owner) => Err(Failure::new(
-            Code::Claimed,
-            format!("{name} is owned by {} ({})", owner.master_name, claim_text(&owner)),
-        )
-        .help(format!(
+        Claimed::AlreadyClaimed(owner) => Err(owned(name, &owner).help(format!(
             "wait for it, or take it: {}",
             shell::command("changesource move", &[name, master], &[])
-        ))
+        ))),
+    }
+}
+
+/// The error for a change source that has another owner.
+pub(super) fn owned(name: &str, owner: &Claimant) -> Failure {
+    let what = format!("{name} is owned by {} ({})", owner.master_name, claim_text(owner));
+    Failure::new(Code::Claimed, what)
         .field("owner", &owner.master_name)
         .field("fence", owner.token)
-        .field("lease_remaining_ms", millis(owner.lease_remaining))),
-    }
+        .field("lease_remaining_ms", millis(owner.lease_remaining))
 }
 
 pub(super) fn say_granted(output: Output, did: &str, name: &str, master: &str, fence: u64) {

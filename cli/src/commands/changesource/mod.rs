@@ -1,11 +1,12 @@
 //! `holdfast changesource`: lists, claims, moves, groups and removes change sources.
 
 pub(super) mod claim;
+mod claim_args;
 mod group;
 mod hand_over;
+mod holder;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_client::ChangeSource;
@@ -16,8 +17,8 @@ use super::remove;
 use crate::cluster::plugin::{self, SourceReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Exit, Format, Outcome, Output, Table, or_dash};
-use crate::words::parse_duration;
 use claim::{claim, owner_cells, release, source_json};
+use claim_args::ClaimArgs;
 use group::GroupVerb;
 
 /// The JSON key under which `list` puts the change sources of masters that share a database. These sources have no id
@@ -52,30 +53,21 @@ pub(crate) enum ChangesourceVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Claim a change source for a master; exit 1 if it is owned
-    Claim {
-        /// The change source; created if it does not exist
-        name: String,
-        /// The new owner; created if it does not exist
-        #[arg(long = "as", value_name = "MASTER")]
-        master: String,
-        /// Let the claim expire after this time [default: keep it until it is released or its master is expired]
-        #[arg(long, value_parser = parse_duration)]
-        ttl: Option<Duration>,
-    },
+    /// Claim a change source, or exit 1 if it is owned; with a command, wait for it and run the command as its owner
+    Claim(ClaimArgs),
     /// Release a change source
     Release {
         /// The change source
         name: String,
-        /// Release only if the current claim has this fence; exit 1 otherwise
+        /// Release only if the current claim has this fencing token; exit 1 otherwise
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
     },
-    /// Move a change source to a live master; exit 1 if that master is not waiting for it
+    /// Move a change source to a master that waits for it; otherwise exit 1
     Move {
         /// The change source
         name: String,
-        /// The new owner, a live master
+        /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
         master: String,
     },
     /// Remove a change source; exit 1 if a live lease owns or awaits it
@@ -105,6 +97,11 @@ type Recorded<'a> = (&'a ChangeSource, Option<&'a SourceReport>);
 
 /// Runs `holdfast changesource …`.
 pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit> {
+    if let ChangesourceVerb::Claim(claim) = &args.verb
+        && let operands @ (_, [_, ..]) = claim.operands()?
+    {
+        return holder::run(&args.call, claim, operands, output).await;
+    }
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
         ChangesourceVerb::List { master, owned, free, shared, read } => {
@@ -112,9 +109,7 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
             let filter = Filter { master: master.as_deref(), is_owned, is_shared_only: *shared };
             list(&connection.reading(read.local), filter, output).await
         }
-        ChangesourceVerb::Claim { name, master, ttl } => {
-            claim(&connection, name, master, *ttl, output).await
-        }
+        ChangesourceVerb::Claim(args) => claim(&connection, args, output).await,
         ChangesourceVerb::Release { name, fence } => {
             release(&connection, name, *fence, output).await
         }

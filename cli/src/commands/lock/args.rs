@@ -10,6 +10,7 @@ use clap::{Args, Subcommand, value_parser};
 use holdfast_client::UNLIMITED;
 
 use crate::cluster::CallArgs;
+use crate::commands::guarded::{Timing, parse_wait};
 use crate::output::{Code, Failure, Outcome, shell};
 use crate::words::parse_duration;
 
@@ -40,7 +41,7 @@ pub(crate) struct LockArgs {
     label: Option<String>,
     /// How long the lock stays held if this machine dies
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
-    pub(crate) ttl: Duration,
+    ttl: Duration,
     /// How long the lock stays held if this process loses its connection; from 500ms to --ttl [default: --ttl]
     #[arg(long, value_parser = parse_duration)]
     grace: Option<Duration>,
@@ -82,7 +83,7 @@ pub(crate) struct LockArgs {
     /// Print no messages about waiting, a busy lock or a skipped command
     #[arg(short, long, help_heading = WAITING)]
     pub(crate) quiet: bool,
-    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK and its fence in HOLDFAST_FENCE
+    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK and its fencing token in HOLDFAST_FENCE
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(subcommand)]
@@ -108,10 +109,10 @@ pub(crate) enum LockVerb {
     Release {
         #[command(flatten)]
         lock: LockName,
-        /// Release only the holder with this fence [default: all holders]
+        /// Release only the holder with this fencing token [default: all holders]
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
-        /// Release only what is withheld after a restore, a recovery or a move; without NAME, in the whole namespace
+        /// Release only what a restore, recovery or move has reserved for old leases; without NAME, in the whole namespace
         #[arg(long, conflicts_with = "fence")]
         withheld: bool,
     },
@@ -154,9 +155,8 @@ impl LockArgs {
         self.wait.or(self.nonblock.then_some(Duration::ZERO))
     }
 
-    /// Returns `--grace`: how long the lease survives after its connection closes. `None` if it is unset or zero.
-    pub(crate) fn grace(&self) -> Option<Duration> {
-        self.grace.filter(|grace| !grace.is_zero())
+    pub(crate) fn timing(&self) -> Timing {
+        Timing::new(self.ttl, self.grace)
     }
 
     /// Returns `--label`, or else the command's file name. Omits the command's arguments, which may be secret.
@@ -213,14 +213,6 @@ impl fmt::Display for PeriodLength {
         let whole = PERIOD_UNITS.into_iter().find(|(_, seconds)| self.0 % seconds == 0);
         let (unit, seconds) = whole.unwrap_or(('s', 1));
         write!(f, "{}{unit}", self.0 / seconds)
-    }
-}
-
-/// Parses `--wait`, where a bare number means seconds, as it does for flock(1).
-fn parse_wait(text: &str) -> Result<Duration, String> {
-    match text.chars().all(|c| c.is_ascii_digit() || c == '.') {
-        true => parse_duration(&format!("{text}s")),
-        false => parse_duration(text),
     }
 }
 

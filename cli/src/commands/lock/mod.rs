@@ -1,15 +1,9 @@
 //! `holdfast lock`: runs a command while a lock is held, and shows who holds which lock.
 
 mod args;
-mod command;
-pub(crate) mod guard;
 mod holder;
-mod news;
 mod once;
-mod processes;
-mod program;
 mod show;
-mod signals;
 mod withheld;
 
 use std::collections::BTreeSet;
@@ -17,8 +11,8 @@ use std::collections::BTreeSet;
 use holdfast_client::LockHolder;
 use holdfast_node::schema;
 use jiff::Timestamp;
-use tokio::time::Instant;
 
+use super::guarded::{self, Wait, program};
 use crate::cluster::Connection;
 use crate::output::{Code, Exit, Failure, Outcome, Output, with_schema};
 use args::{LockVerb, operand};
@@ -40,8 +34,9 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
     let done = match &args.verb {
         None => {
             let name = args.name.as_deref().ok_or_else(|| Failure::bug("a lock without a name"))?;
-            let began = Instant::now();
-            Holder { connection: &connection, args, name, period, began, output }.run().await
+            let wait = Wait::begin(args.wait());
+            let holder = Holder { connection: &connection, args, name, period, wait, output };
+            guarded::with_signals(&connection, async |signals| holder.run(signals).await).await
         }
         Some(LockVerb::List { local }) => show::list(&connection.reading(*local), output).await,
         Some(LockVerb::Show { lock }) => show::show(&connection, lock.name(), output).await,

@@ -21,9 +21,9 @@ pub(crate) struct StateArgs {
 pub(crate) enum StateVerb {
     /// Print a value; exit 1 if it does not exist
     Get {
-        /// The object, as name or class/name; the default class is cli
+        /// The state object, as name or class/name; the default class is cli
         object: ObjectName,
-        /// Key within the object
+        /// Key within the state object
         key: String,
         #[command(flatten)]
         from: SourceArgs,
@@ -31,9 +31,9 @@ pub(crate) enum StateVerb {
     /// Write a value; exit 1 if a concurrent write won
     #[command(visible_alias = "put")]
     Set {
-        /// The object, as name or class/name; created if it does not exist
+        /// The state object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key within the object
+        /// Key within the state object
         key: String,
         /// JSON text, stored byte for byte; - reads stdin
         #[arg(allow_negative_numbers = true)]
@@ -53,34 +53,40 @@ pub(crate) enum StateVerb {
     },
     /// Write a value only if none exists; otherwise print the existing value and exit 1
     Create {
-        /// The object, as name or class/name; created if it does not exist
+        /// The state object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key within the object
+        /// Key within the state object
         key: String,
         /// JSON text, stored byte for byte; - reads stdin
         #[arg(allow_negative_numbers = true, required_unless_present = "exec")]
         value: Option<String>,
         #[command(flatten)]
         exclusive: ExclusiveArgs,
+        /// Write only while this claim of a change source is valid
+        #[arg(long, value_name = "CHANGESOURCE:FENCE", conflicts_with_all = ["exclusive", "exec"])]
+        fence: Option<FenceRef>,
         /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
     },
     /// Atomically add to an integer value, and print the sum
     Add {
-        /// The object, as name or class/name; created if it does not exist
+        /// The state object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key within the object; a missing value is treated as 0
+        /// Key within the state object; a missing value is treated as 0
         key: String,
         /// The amount to add; may be negative
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         number: i64,
+        /// Write only while this claim of a change source is valid
+        #[arg(long, value_name = "CHANGESOURCE:FENCE")]
+        fence: Option<FenceRef>,
     },
     /// Append text to a value, and print the new length in bytes
     Append {
-        /// The object, as name or class/name; created if it does not exist
+        /// The state object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key within the object; a missing value is treated as empty
+        /// Key within the state object; a missing value is treated as empty
         key: String,
         /// The text to append; - reads stdin
         #[arg(allow_hyphen_values = true)]
@@ -89,22 +95,22 @@ pub(crate) enum StateVerb {
     /// Delete a value; exit 1 if it does not exist
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Del {
-        /// The object, as name or class/name
+        /// The state object, as name or class/name
         object: ObjectName,
-        /// Key within the object
+        /// Key within the state object
         key: String,
     },
-    /// Remove an object with all its values; exit 1 if it does not exist
+    /// Remove a state object with all its values; exit 1 if it does not exist
     Drop {
-        /// The object, as name or class/name
+        /// The state object, as name or class/name
         object: ObjectName,
         /// Remove it even while a master of the namespace is alive
         #[arg(long)]
         force: bool,
     },
-    /// Print changes to an object until interrupted
+    /// Print changes to a state object until interrupted
     Watch {
-        /// The object, as name or class/name
+        /// The state object, as name or class/name
         object: ObjectName,
         /// Only keys with this prefix
         #[arg(default_value = "")]
@@ -124,7 +130,7 @@ pub(crate) enum StateVerb {
         /// Overwrite values that differ in the database
         #[arg(long, requires = "to_buildbot_sql")]
         overwrite: bool,
-        /// Export only this object, as name or class/name
+        /// Export only this state object, as name or class/name
         #[arg(long, conflicts_with = "to_buildbot_sql")]
         object: Option<ObjectName>,
         #[command(flatten)]
@@ -139,17 +145,17 @@ pub(crate) enum StateVerb {
         /// Import this Buildbot database instead; a URL like db_url in master.cfg
         #[arg(long, value_name = "URL")]
         from_buildbot_sql: Option<String>,
-        /// Match objects by name and class, and replace values that differ; deletes nothing
+        /// Match state objects by name and class, and replace values that differ; deletes nothing
         #[arg(long, conflicts_with = "from_buildbot_sql")]
         overwrite: bool,
         /// List the values that would be written, and write nothing
         #[arg(long, conflicts_with = "from_buildbot_sql")]
         dry_run: bool,
     },
-    /// List the objects, or the keys and values of one object
+    /// List the state objects, or the keys and values of one object
     #[command(visible_alias = "ls")]
     List {
-        /// The object, as name or class/name; lists all objects if omitted
+        /// The state object, as name or class/name; lists all objects if omitted
         object: Option<ObjectName>,
         #[command(flatten)]
         from: SourceArgs,

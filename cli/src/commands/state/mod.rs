@@ -98,10 +98,12 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             };
             key_of(object, key).set(value, condition).await
         }
-        StateVerb::Create { object, key, value, exclusive, raw } => {
-            key_of(object, key).create(value.as_deref(), exclusive, *raw).await
+        StateVerb::Create { object, key, value, exclusive, fence, raw } => {
+            key_of(object, key).create(value.as_deref(), exclusive, fence.as_ref(), *raw).await
         }
-        StateVerb::Add { object, key, number } => key_of(object, key).add(*number).await,
+        StateVerb::Add { object, key, number, fence } => {
+            key_of(object, key).add(*number, fence.as_ref()).await
+        }
         StateVerb::Append { object, key, text } => {
             key_of(object, key).append(read_value(text, true)?).await
         }
@@ -161,14 +163,25 @@ impl ObjectKey<'_> {
         Ok(if written.written { Exit::Done } else { Exit::No })
     }
 
-    async fn create(&self, value: Option<&str>, args: &ExclusiveArgs, raw: bool) -> Outcome<Exit> {
+    async fn create(
+        &self,
+        value: Option<&str>,
+        args: &ExclusiveArgs,
+        fence: Option<&FenceRef>,
+        raw: bool,
+    ) -> Outcome<Exit> {
         let created = if let Some(command) = &args.exec {
             let (_, id) = self.writable().await?;
             exclusive::create(self.connection, (id, self.key), command, args, raw).await?
         } else {
             let value = read_value(value.unwrap_or("-"), raw)?;
             let (state, id) = self.writable().await?;
-            self.connection.call(state.create(id, self.key, value)).await?
+            match self.resolve(fence).await? {
+                Some(by) => {
+                    self.connection.call(state.create_fenced(id, self.key, value, by)).await?
+                }
+                None => self.connection.call(state.create(id, self.key, value)).await?,
+            }
         };
         let json = json!({
             "created": created.created,
@@ -179,9 +192,13 @@ impl ObjectKey<'_> {
         Ok(if created.created { Exit::Done } else { Exit::No })
     }
 
-    async fn add(&self, number: i64) -> Outcome<Exit> {
+    async fn add(&self, number: i64, fence: Option<&FenceRef>) -> Outcome<Exit> {
         let (state, id) = self.writable().await?;
-        let sum = self.connection.call(state.add(id, self.key, number)).await?.to_string();
+        let sum = match self.resolve(fence).await? {
+            Some(by) => self.connection.call(state.add_fenced(id, self.key, number, by)).await?,
+            None => self.connection.call(state.add(id, self.key, number)).await?,
+        };
+        let sum = sum.to_string();
         self.answer(&sum, "holdfast.state.add/v1", json!({ "sum": sum }));
         Ok(Exit::Done)
     }
@@ -202,6 +219,19 @@ impl ObjectKey<'_> {
         let json = shared(self.object).deleted(self.key);
         self.output.answer_verbatim("deleted", || with_schema(schema::STATE_DEL, json));
         Ok(Exit::Done)
+    }
+
+    /// Looks up the change source of `--fence`. A missing one counts as a stale fence, because exit code 1 would tell
+    /// the caller of `create` that the value exists.
+    async fn resolve(&self, fence: Option<&FenceRef>) -> Outcome<Option<Fence>> {
+        let Some(FenceRef { name, token }) = fence else { return Ok(None) };
+        match claim::find(self.connection, name).await {
+            Ok(source) => Ok(Some(Fence { change_source: source.id, token: *token })),
+            Err(failure) if failure.code == Code::Absent => {
+                Err(Failure { code: Code::StaleFence, ..failure })
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Returns the API of object state, and the id of the object. Creates a missing object.

@@ -13,7 +13,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::local::down::tear_down;
-use super::local::failover::fail_over;
+use super::local::failover::scene::fail_over;
 use super::local::nodes::start_one;
 use super::local::patience::PATIENCE;
 use super::local::ready::{not_back, until_healthy};

@@ -1,22 +1,17 @@
-//! `holdfast down`: stops every node, gracefully if possible. With `--purge`, also deletes their data.
+//! `holdfast down`: stops every master and node, gracefully if possible. With `--purge`, also deletes their data.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Args;
-use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::network;
-use crate::cluster::local::{LocalCluster, LocalNameArgs, LocalNode, Lock, Places, ProcessState};
-use crate::output::{Code, Failure, Outcome, Output, Progress};
+use super::control::{Ended, STOP_WITHIN, stop_all};
+use super::{masters, network};
+use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, Lock, Places, ProcessState};
+use crate::output::{Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
-
-/// How long a node may take to shut down before it is killed. For a leader, this includes the leadership transfer.
-pub(super) const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// How long a killed process may take to exit.
-const KILL_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
@@ -27,25 +22,11 @@ pub(crate) struct DownArgs {
     pub(crate) purge: bool,
 }
 
-/// How a node was stopped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// The node was not running.
-    WasStopped,
-    /// The node stopped when asked to.
-    Stopped,
-    /// The node had to be killed.
-    Killed,
-}
-
-impl Ended {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::WasStopped => "was-stopped",
-            Self::Stopped => "stopped",
-            Self::Killed => "killed",
-        }
-    }
+/// The processes by name, and how each was stopped.
+#[derive(Default)]
+struct Stopped {
+    masters: Vec<(String, Ended)>,
+    nodes: Vec<(String, Ended)>,
 }
 
 /// Stops the cluster.
@@ -67,22 +48,19 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
         return Ok(());
     };
     let waiting = Progress::start(output, "waiting for the nodes to stop");
-    let mut ended = stop_all(&cluster).await?;
-    // Another command may have started nodes meanwhile. Under the lock, it starts no more.
+    let mut stopped = Stopped::default();
+    stop_processes(places, &cluster, &mut stopped).await?;
+    // Another command may have started processes meanwhile. Under the lock, it starts no more.
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
-    for (node, how) in stop_all(&cluster).await? {
-        if how != Ended::WasStopped {
-            ended.retain(|(other, _)| *other != node);
-            ended.push((node, how));
-        }
-    }
+    stop_processes(places, &cluster, &mut stopped).await?;
     network::stop(&cluster).await;
     drop(waiting);
-    for (node, how) in &ended {
+    let ended = [&stopped.masters[..], &stopped.nodes].concat();
+    for (name, how) in &ended {
         if *how == Ended::Killed {
             let within = human(STOP_WITHIN);
-            output.note(&format!("{node} did not stop within {within} and was killed"));
+            output.note(&format!("{name} did not stop within {within} and was killed"));
         }
     }
     forget_processes(&mut cluster);
@@ -105,16 +83,18 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
         )
     };
     output.answer(&text, || {
-        json!({
+        let mut answer = json!({
             "schema": "holdfast.down/v1",
             "name": places.name.as_str(),
-            "nodes": ended.iter().map(|(node, how)| {
-                json!({ "node": node, "outcome": how.name() })
-            }).collect::<Vec<_>>(),
+            "nodes": outcomes("node", &stopped.nodes),
             "purged": purge,
             "data_dir": cluster.data_dir,
             "took_ms": millis(begin.elapsed()),
-        })
+        });
+        if !stopped.masters.is_empty() {
+            answer["masters"] = outcomes("master", &stopped.masters);
+        }
+        answer
     });
     Ok(())
 }
@@ -127,55 +107,36 @@ fn stopped_text(ended: &[(String, Ended)], took: Duration) -> String {
     }
 }
 
-/// Asks all nodes to stop, in parallel. Kills any node that is still running after `STOP_WITHIN`.
-pub(super) async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
-    let asked: Vec<bool> = cluster.nodes.iter().map(ask_to_stop).collect::<Outcome<_>>()?;
-    let deadline = Instant::now() + STOP_WITHIN;
-    let mut ended = Vec::new();
-    for (node, asked) in cluster.nodes.iter().zip(asked) {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let how = if asked { finish(node, within).await? } else { Ended::WasStopped };
-        ended.push((node.name(), how));
+/// Stops the masters first, so that they can still close their leases. Adds to what an earlier call has stopped.
+async fn stop_processes(
+    places: &Places,
+    cluster: &LocalCluster,
+    stopped: &mut Stopped,
+) -> Outcome<()> {
+    let masters = masters::stop(places, &LocalMaster::load_all(places)?).await?;
+    let nodes = stop_all(&cluster.nodes).await?;
+    for (known, new) in [(&mut stopped.masters, masters), (&mut stopped.nodes, nodes)] {
+        for (name, how) in new {
+            match known.iter_mut().find(|(other, _)| *other == name) {
+                None => known.push((name, how)),
+                Some((_, known)) if how != Ended::WasStopped => *known = how,
+                Some(_) => {}
+            }
+        }
     }
-    Ok(ended)
+    Ok(())
 }
 
-/// Asks one node to stop. Returns false if it is not running.
-pub(crate) fn ask_to_stop(node: &LocalNode) -> Outcome<bool> {
-    let Some(process) = &node.process else { return Ok(false) };
-    let asked = process.signal(Signal::TERM).map_err(|error| unable("stop", node, &error))?;
-    // Resume a paused node, because it cannot handle SIGTERM while paused.
-    if process.state() == ProcessState::Paused {
-        process.signal(Signal::CONT).map_err(|error| unable("resume", node, &error))?;
-    }
-    Ok(asked)
-}
-
-/// Waits for a node to exit after it was asked to stop. Kills the node if it is still running after `within`.
-pub(crate) async fn finish(node: &LocalNode, within: Duration) -> Outcome<Ended> {
-    let Some(process) = &node.process else { return Ok(Ended::WasStopped) };
-    if process.wait_gone(within).await {
-        return Ok(Ended::Stopped);
-    }
-    process.signal(Signal::KILL).map_err(|error| unable("kill", node, &error))?;
-    process.wait_gone(KILL_WITHIN).await;
-    Ok(Ended::Killed)
+fn outcomes(kind: &str, ended: &[(String, Ended)]) -> Value {
+    ended.iter().map(|(name, how)| json!({ kind: name, "outcome": how.name() })).collect()
 }
 
 /// Silently stops a temporary cluster. Deleting its directory is left to the caller.
 pub(crate) async fn tear_down(places: &Places) {
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return };
     // Ignore errors: a process that cannot be stopped has exited, or no longer belongs to this cluster.
-    let _ended = stop_all(&cluster).await;
+    let _ended = stop_all(&cluster.nodes).await;
     network::stop(&cluster).await;
-}
-
-/// The error for a signal that could not be sent.
-pub(crate) fn unable(verb: &str, node: &LocalNode, error: &io::Error) -> Failure {
-    let pid = node.process.as_ref().map_or(0, |process| process.pid);
-    Failure::new(Code::LocalFiles, format!("cannot {verb} {} (pid {pid})", node.name()))
-        .cause(error.to_string())
-        .help("run the command as the user who started the cluster")
 }
 
 fn forget_processes(cluster: &mut LocalCluster) {

@@ -1,4 +1,4 @@
-//! `holdfast logs`: prints the nodes' logs, merged by time.
+//! `holdfast logs`: prints the logs of the nodes and masters, merged by time.
 //!
 //! A log line starts with a timestamp. A line without one, such as the continuation of an error, belongs to the line
 //! before it.
@@ -11,7 +11,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::cluster::local::{LocalCluster, LocalNameArgs, Places};
+use super::target::{self, Target};
+use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, LocalNode, Places};
 use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line, with_schema};
 use crate::words::NodeRef;
 
@@ -22,8 +23,9 @@ const READ_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Print only this node's log
-    pub(crate) node: Option<NodeRef>,
+    /// Print only the log of this node or master
+    #[arg(value_name = "NODE|MASTER")]
+    pub(crate) target: Option<Target>,
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,
     /// Follow the log
@@ -34,14 +36,17 @@ pub(crate) struct LogsArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Line {
     time: String,
-    node: String,
+    kind: &'static str,
+    name: String,
     text: String,
 }
 
-/// The read position in one node's log.
+/// The read position in one log.
 #[derive(Default)]
 struct Tail {
-    node: String,
+    /// `node` or `master`: the key of the name in JSON.
+    kind: &'static str,
+    name: String,
     path: PathBuf,
     read_to: u64,
     /// The bytes read after the last newline, kept until the rest of their line arrives.
@@ -51,19 +56,7 @@ struct Tail {
 
 /// Prints the logs.
 pub(crate) async fn run(args: &LogsArgs, output: Output) -> Outcome<()> {
-    let cluster = LocalCluster::require(&Places::of(&args.local.name)?)?;
-    let nodes = match args.node {
-        None => cluster.nodes.clone(),
-        Some(NodeRef::Id(id)) => vec![cluster.node(id)?.clone()],
-        Some(NodeRef::Leader) => {
-            return Err(Failure::new(Code::Usage, "name a node to see its log")
-                .help("holdfast logs n1, or holdfast logs for all of them"));
-        }
-    };
-    let mut tails: Vec<Tail> = nodes
-        .into_iter()
-        .map(|node| Tail { node: node.name(), path: node.log, ..Tail::default() })
-        .collect();
+    let mut tails = tails(&Places::of(&args.local.name)?, args.target.as_ref())?;
     let is_single = tails.len() == 1;
     let lines = read_all(&mut tails)?;
     if output.format == Format::Json && !args.follow {
@@ -80,6 +73,25 @@ pub(crate) async fn run(args: &LogsArgs, output: Output) -> Outcome<()> {
     loop {
         tokio::time::sleep(FOLLOW_EVERY).await;
         print(&read_all(&mut tails)?, is_single, output);
+    }
+}
+
+fn tails(places: &Places, target: Option<&Target>) -> Outcome<Vec<Tail>> {
+    let tail = |kind, name, path| Tail { kind, name, path, ..Tail::default() };
+    let of_node = |node: &LocalNode| tail("node", node.name(), node.log.clone());
+    let of_master = |it: LocalMaster| tail("master", it.name.clone(), places.master_log(&it.name));
+    if let Some(Target::Master(name)) = target {
+        return Ok(vec![of_master(target::master(places, name)?)]);
+    }
+    let cluster = LocalCluster::require(places)?;
+    match target {
+        None => {
+            let masters = LocalMaster::load_all(places)?.into_iter().map(of_master);
+            Ok(cluster.nodes.iter().map(of_node).chain(masters).collect())
+        }
+        Some(Target::Node(NodeRef::Id(id))) => Ok(vec![of_node(cluster.node(*id)?)]),
+        Some(_) => Err(Failure::new(Code::Usage, "name a node to see its log")
+            .help("holdfast logs n1, or holdfast logs for all of them")),
     }
 }
 
@@ -101,14 +113,14 @@ fn print(lines: &[Line], is_single: bool, output: Output) {
     for line in lines {
         match output.format {
             Format::Text if is_single => print_line(&line.text),
-            Format::Text => print_line(&format!("{}  {}", line.node, line.text)),
+            Format::Text => print_line(&format!("{}  {}", line.name, line.text)),
             Format::Json | Format::Jsonl => print_json(&with_schema("holdfast.logs/v1", row(line))),
         }
     }
 }
 
 fn row(line: &Line) -> serde_json::Value {
-    json!({ "node": line.node, "line": line.text })
+    json!({ line.kind: line.name, "line": line.text })
 }
 
 impl Tail {
@@ -134,7 +146,8 @@ impl Tail {
             }
             lines.push(Line {
                 time: self.time.clone(),
-                node: self.node.clone(),
+                kind: self.kind,
+                name: self.name.clone(),
                 text: text.to_owned(),
             });
         }
@@ -154,7 +167,7 @@ mod tests {
     use super::*;
 
     fn tail(node: &str) -> Tail {
-        Tail { node: node.to_owned(), ..Tail::default() }
+        Tail { name: node.to_owned(), ..Tail::default() }
     }
 
     #[test]

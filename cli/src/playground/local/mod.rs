@@ -1,17 +1,19 @@
-//! The commands of the local cluster: real nodes on this machine, for trying, breaking and testing.
+//! The commands of the local cluster: real nodes and masters on this machine, for trying, breaking and testing.
 //!
 //! `spawn` starts a node, `ready` waits for nodes, and `network` is the proxy between them. `cluster::local` keeps the
 //! record of the cluster between commands.
 //!
 //! Invariants:
-//! - Nodes outlive the command that started them.
+//! - Nodes and masters outlive the command that started them.
 //! - Processes are never killed by program name. An unrelated process that has reused a node's pid gets no signal.
 //! - Several clusters can run side by side.
 
+mod control;
 pub(crate) mod down;
 pub(crate) mod failover;
 pub(crate) mod join;
 pub(crate) mod logs;
+pub(crate) mod masters;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod patience;
@@ -21,6 +23,7 @@ pub(crate) mod ready;
 pub(crate) mod report;
 mod roll;
 pub(crate) mod spawn;
+mod target;
 pub(crate) mod up;
 
 use std::time::Duration;
@@ -31,6 +34,7 @@ use crate::cluster::local::{LocalNameArgs, Places};
 use crate::output::{Exit, Outcome, Output};
 use crate::words::{NodeRef, parse_duration};
 use network::verbs;
+use target::Target;
 
 #[derive(Debug, Args)]
 pub(crate) struct LocalArgs {
@@ -42,25 +46,29 @@ pub(crate) struct LocalArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LocalVerb {
-    /// Kill a node (SIGKILL)
+    /// Kill a node or master (SIGKILL)
     Kill {
-        /// A node such as n2, or "leader"
-        node: NodeRef,
+        /// A node such as n2, "leader", or a master
+        #[arg(value_name = "NODE|MASTER")]
+        target: Target,
     },
-    /// Stop a node cleanly (SIGTERM)
+    /// Stop a node or master cleanly (SIGTERM)
     Stop {
-        /// A node such as n2, or "leader"
-        node: NodeRef,
+        /// A node such as n2, "leader", or a master
+        #[arg(value_name = "NODE|MASTER")]
+        target: Target,
     },
-    /// Start a stopped node with its data
+    /// Start a stopped node with its data, or a stopped master
     Start {
-        /// A node such as n2
-        node: NodeRef,
+        /// A node such as n2, or a master
+        #[arg(value_name = "NODE|MASTER")]
+        target: Target,
     },
-    /// Stop a node cleanly and start it again
+    /// Stop a node or master cleanly and start it again
     Restart {
-        /// A node such as n2, or "leader"
-        node: NodeRef,
+        /// A node such as n2, "leader", or a master
+        #[arg(value_name = "NODE|MASTER")]
+        target: Target,
     },
     /// Restart all nodes with this binary, one at a time, waiting for the cluster to be healthy at each step
     Roll {
@@ -68,15 +76,17 @@ pub(crate) enum LocalVerb {
         #[arg(long, default_value = "60s", value_parser = parse_duration)]
         timeout: Duration,
     },
-    /// Freeze a node (SIGSTOP)
+    /// Freeze a node or master (SIGSTOP)
     Pause {
-        /// A node such as n2, or "leader"
-        node: NodeRef,
+        /// A node such as n2, "leader", or a master
+        #[arg(value_name = "NODE|MASTER")]
+        target: Target,
     },
-    /// Resume a frozen node, or all of them (SIGCONT)
+    /// Resume a frozen node or master, or all of them (SIGCONT)
     Resume {
-        /// A node such as n2 [default: all frozen nodes]
-        node: Option<NodeRef>,
+        /// A node such as n2, or a master [default: all that are frozen]
+        #[arg(value_name = "NODE|MASTER")]
+        target: Option<Target>,
     },
     /// Partition the network; partitions accumulate until holdfast local heal
     Partition {
@@ -97,7 +107,7 @@ pub(crate) enum LocalVerb {
         #[arg(value_parser = parse_duration)]
         by: Duration,
     },
-    /// List the nodes, like holdfast ps
+    /// List the nodes and masters, like holdfast ps
     #[command(visible_aliases = ["status", "list", "ls"])]
     Ps,
     /// Add a node: it joins as a learner, catches up, then becomes a voter
@@ -106,25 +116,26 @@ pub(crate) enum LocalVerb {
         #[arg(long, default_value = "30s", value_parser = parse_duration)]
         timeout: Duration,
     },
-    /// Kill a demo master, and watch another master take over its change source
-    Failover {
-        /// How long a master's lease lasts without a renewal
-        #[arg(long, default_value = "1s", value_parser = parse_duration)]
-        ttl: Duration,
+    /// Add or remove a master
+    Master {
+        #[command(subcommand)]
+        verb: masters::MasterVerb,
     },
+    /// Kill the master that owns a change source, and watch another take over; a demonstration if there are no masters
+    Failover(failover::FailoverArgs),
 }
 
 /// Runs `holdfast local …`.
 pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
     let places = Places::of(&args.local.name)?;
     match &args.verb {
-        LocalVerb::Kill { node } => nodes::kill(&places, *node, output).await?,
-        LocalVerb::Stop { node } => nodes::stop(&places, *node, output).await?,
-        LocalVerb::Start { node } => nodes::start(&places, *node, output).await?,
-        LocalVerb::Restart { node } => nodes::restart(&places, *node, output).await?,
+        LocalVerb::Kill { target } => target::kill(&places, target, output).await?,
+        LocalVerb::Stop { target } => target::stop(&places, target, output).await?,
+        LocalVerb::Start { target } => target::start(&places, target, output).await?,
+        LocalVerb::Restart { target } => target::restart(&places, target, output).await?,
         LocalVerb::Roll { timeout } => roll::run(&places, *timeout, output).await?,
-        LocalVerb::Pause { node } => nodes::pause(&places, *node, output).await?,
-        LocalVerb::Resume { node } => nodes::resume(&places, *node, output).await?,
+        LocalVerb::Pause { target } => target::pause(&places, target, output).await?,
+        LocalVerb::Resume { target } => target::resume(&places, target.as_ref(), output).await?,
         LocalVerb::Partition { one_way, groups } => {
             verbs::partition(&places, groups, *one_way, output).await?;
         }
@@ -132,7 +143,8 @@ pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
         LocalVerb::Slow { node, by } => verbs::slow(&places, *node, *by, output).await?,
         LocalVerb::Ps => ps::run(&places, output).await?,
         LocalVerb::Join { timeout } => join::run(&places, *timeout, output).await?,
-        LocalVerb::Failover { ttl } => failover::run(&places, *ttl, output).await?,
+        LocalVerb::Master { verb } => masters::run(&places, verb, output).await?,
+        LocalVerb::Failover(args) => failover::run(&places, args, output).await?,
     }
     Ok(Exit::Done)
 }

@@ -1,12 +1,14 @@
-//! `holdfast ps`: lists the nodes of the local cluster, with their process state and network links.
+//! `holdfast ps`: lists the nodes and masters of the local cluster, with their process state and network links.
 
 use holdfast_network::Rules;
 use serde_json::{Value, json};
 
-use super::network;
 use super::network::text::{node_json, of_node};
-use crate::cluster::local::{Links, LocalCluster, LocalNode, Places};
-use crate::output::{Outcome, Output, Table, or_dash};
+use super::{masters, network};
+use crate::cluster::local::{Links, LocalCluster, LocalMaster, LocalNode, Places};
+use crate::output::{Format, Outcome, Output, Table, or_dash, shell};
+
+const SCHEMA: &str = "holdfast.ps/v1";
 
 pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     let cluster = LocalCluster::require(places)?;
@@ -23,8 +25,26 @@ pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     });
     let nodes = Table::new(&["NODE", "ENDPOINT", "PID", "STATE", "NETWORK"], nodes);
     let rows = cluster.nodes.iter().map(|node| row(node, rules.as_ref(), &all)).collect();
-    output.list("holdfast.ps/v1", "nodes", &nodes, rows);
+    let masters = LocalMaster::load_all(places)?;
+    // Scripts expect each line of jsonl to be a node.
+    if masters.is_empty() || output.format == Format::Jsonl {
+        output.list(SCHEMA, "nodes", &nodes, rows);
+        return Ok(());
+    }
+    let text = format!("{}\n\n{}", nodes.text(), masters_table(&masters).text());
+    let json = json!({ "schema": SCHEMA, "nodes": rows });
+    output.answer_lines(text.lines(), || masters::add_json(json, places, &masters));
     Ok(())
+}
+
+fn masters_table(masters: &[LocalMaster]) -> Table {
+    let rows = masters.iter().map(|master| {
+        let words: Vec<String> = master.command.iter().map(|word| shell::word(word)).collect();
+        let command = if words.is_empty() { "(numbered jobs)".to_owned() } else { words.join(" ") };
+        let state = master.state().name().to_owned();
+        [master.name.clone(), master.changesource.clone(), or_dash(master.pid()), state, command]
+    });
+    Table::new(&["MASTER", "CHANGESOURCE", "PID", "STATE", "COMMAND"], rows)
 }
 
 /// Returns a node as JSON. Its `network` field is null if there is no proxy process, or if the proxy does not answer.

@@ -68,7 +68,7 @@ impl Startup<'_> {
         loop {
             let mut ended = None;
             let seen = self.probe.until(NODE_WITHIN, |seen, _| {
-                ended = self.started.iter_mut().find_map(Started::ended);
+                ended = self.started.iter_mut().find_map(|node| node.ended(Code::NodeFault));
                 ended.is_some() || is_met(&answers(seen)).is_ok()
             });
             let seen = answers(&seen.await);

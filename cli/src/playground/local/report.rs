@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::local::{LocalNode, Places};
+use super::masters;
+use crate::cluster::local::{LocalMaster, LocalNode, Places};
 use crate::cluster::probe::{NodeStatus, role_name};
 use crate::output::{Output, one_line, or_dash};
 use crate::words::{can_fail, human, millis};
@@ -26,6 +27,7 @@ pub(crate) struct Report {
     pub(crate) data_dir: PathBuf,
     /// All nodes of the cluster.
     pub(crate) nodes: Vec<NodeLine>,
+    pub(crate) masters: Vec<LocalMaster>,
     pub(crate) voters: usize,
     /// The time from starting the cluster until all nodes had applied a test write.
     pub(crate) took: Duration,
@@ -75,9 +77,13 @@ impl Report {
         )
     }
 
-    /// Returns the first part of the report: one line for each node, then the "Ready in …" sentence.
+    /// Returns the first part of the report: one line for each node and master, then the "Ready in …" sentence.
     pub(crate) fn head(&self) -> String {
         let mut lines: Vec<String> = self.nodes.iter().map(NodeLine::text).collect();
+        lines.extend(self.masters.iter().map(|master| {
+            let source = one_line(&master.changesource);
+            format!("  {}  pid {}  competes for {source}", master.name, or_dash(master.pid()))
+        }));
         lines.push(self.sentence());
         lines.join("\n")
     }
@@ -93,9 +99,13 @@ impl Report {
     fn text(&self) -> String {
         let flag = self.places.name_flag();
         let stop = format!("holdfast down{flag}");
+        let attempt = match self.masters.is_empty() {
+            true => "state set demo greeting '\"hello\"'",
+            false => "local failover",
+        };
         format!(
             "{head}\nStatus page: {page}\n\n  Look    holdfast status --watch{flag}\n  Try     \
-             holdfast state set demo greeting '\"hello\"'{flag}\n  Break   holdfast local kill \
+             holdfast {attempt}{flag}\n  Break   holdfast local kill \
              leader{flag} && holdfast status{flag}\n  Stop    {stop:<29}(data stays in {data})",
             head = self.head(),
             page = self.page(),
@@ -118,7 +128,8 @@ impl Report {
 
     /// Prints the whole report.
     pub(crate) fn print(&self, output: Output) {
-        output.answer_lines(self.text().lines(), || self.json());
+        let json = || masters::add_json(self.json(), &self.places, &self.masters);
+        output.answer_lines(self.text().lines(), json);
     }
 }
 
@@ -146,6 +157,7 @@ mod tests {
             places: Places::under("/".as_ref()),
             data_dir: "/data".into(),
             nodes: vec![line(1, "follower"), line(2, "leader"), line(3, "follower")],
+            masters: Vec::new(),
             voters: 3,
             took: Duration::from_millis(1_310),
         }

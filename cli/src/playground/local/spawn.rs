@@ -14,7 +14,6 @@ use super::ports;
 use crate::cluster::local::{Links, LocalNode, ProcessId};
 use crate::output::{Code, Failure, Outcome};
 use crate::system::program;
-use crate::words::node_name;
 
 /// Environment variables that configure one particular node. A local node must not inherit them.
 const ENV_OF_ONE_NODE: &[&str] = &[
@@ -32,10 +31,10 @@ const ENV_OF_ONE_NODE: &[&str] = &[
 /// How many bytes of a node's log are searched for the error with which the node exited.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
 
-/// The process of a newly started node. This command keeps the handle to notice if the node exits during startup.
+/// A newly started node or master. This command keeps the handle to notice if the process exits during startup.
 #[derive(Debug)]
 pub(crate) struct Started {
-    pub(crate) id: u64,
+    name: String,
     child: Child,
     log: PathBuf,
     log_begin: u64,
@@ -57,43 +56,52 @@ pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcom
     if *start == Start::Form {
         form(node)?;
     }
-    let (log, log_begin) = open_log(&node.log)?;
-    let binary = program::binary()?;
-    let mut command = Command::new(&binary);
+    let mut command = Command::new(program::binary()?);
     command.args(arguments(node, start, links)?);
     for name in ENV_OF_ONE_NODE {
         command.env_remove(name);
     }
-    let log_too = log.try_clone().map_err(|error| Failure::file("open", &node.log, &error))?;
-    command.stdin(Stdio::null()).stdout(log_too).stderr(log).current_dir("/");
-    let child = command.spawn().map_err(|error| Failure::file("start", &binary, &error))?;
-    let started = Started { id: node.id, child, log: node.log.clone(), log_begin };
-    node.process = ProcessId::of(started.child.id());
+    let started = Started::spawn(command.current_dir("/"), node.name(), &node.log)?;
+    node.process = started.process();
     Ok(started)
 }
 
 impl Started {
-    /// Returns the error with which the node exited, or `None` while it runs.
-    pub(crate) fn ended(&mut self) -> Option<Failure> {
+    /// Starts a process without input, and appends its output to `log`.
+    pub(super) fn spawn(command: &mut Command, name: String, log: &Path) -> Outcome<Started> {
+        let (stderr, log_begin) = open_log(log)?;
+        let stdout = stderr.try_clone().map_err(|error| Failure::file("open", log, &error))?;
+        let child = command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn();
+        let child = child
+            .map_err(|error| Failure::file("start", command.get_program().as_ref(), &error))?;
+        Ok(Started { name, child, log: log.to_owned(), log_begin })
+    }
+
+    pub(super) fn process(&self) -> Option<ProcessId> {
+        ProcessId::of(self.child.id())
+    }
+
+    /// Returns the error with which the process exited, or `None` while it runs. `code` applies if it logged no error.
+    pub(crate) fn ended(&mut self, code: Code) -> Option<Failure> {
         let status = match self.child.try_wait() {
             Ok(None) => return None,
             Ok(Some(status)) => status.to_string(),
             Err(error) => error.to_string(),
         };
         let said = self.last_words();
-        let name = node_name(self.id);
+        let name = &self.name;
         Some(match Failure::parse_last(&said) {
             Some(mut failure) => {
                 failure.what = format!("{name}: {}", failure.what);
                 failure
             }
-            None => Failure::new(Code::NodeFault, format!("{name} ended at its start ({status})"))
+            None => Failure::new(code, format!("{name} ended at its start ({status})"))
                 .cause(said.lines().last().unwrap_or("it logged nothing").to_owned())
                 .help(format!("read its log: {}", self.log.display())),
         })
     }
 
-    /// Kills the node and waits for it. Used when a start is aborted.
+    /// Kills the process and waits for it. Used when a start is aborted.
     pub(crate) fn kill(mut self) {
         // An error means that the process has already exited.
         let _gone = self.child.kill();

@@ -15,10 +15,11 @@ use super::patience::PATIENCE;
 use super::ready::{self, Startup};
 use super::report::{NodeLine, Report};
 use super::spawn::{Start, Started, spawn};
-use super::{down, network, ports};
+use super::{control, masters, network, ports};
 use crate::cluster::Probe;
 use crate::cluster::local::{
-    Links, LocalCluster, LocalName, LocalNameArgs, LocalNode, Lock, Places, ProcessState,
+    Links, LocalCluster, LocalMaster, LocalName, LocalNameArgs, LocalNode, Lock, Places,
+    ProcessState,
 };
 use crate::cluster::probe::{self, NodeStatus};
 use crate::files::dirs;
@@ -33,6 +34,10 @@ pub(crate) struct UpArgs {
     /// Number of nodes [default: 3 for a new cluster]
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(crate) nodes: Option<u8>,
+    /// Also run this many masters, named master-a and so on, which compete for the change source git-main
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=26))]
+    pub(crate) masters: u8,
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,
     /// Client port of the first node; 0 picks free ports. A node's peer port is its client port plus 1, and each
@@ -55,6 +60,7 @@ impl UpArgs {
     pub(crate) fn temporary(nodes: u8) -> UpArgs {
         UpArgs {
             nodes: Some(nodes),
+            masters: 0,
             local: LocalNameArgs { name: LocalName::default_name() },
             base_port: Some(0),
             data_dir: None,
@@ -73,7 +79,7 @@ pub(crate) async fn run(args: &UpArgs, output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
-/// Starts the cluster and waits until a write has reached every node.
+/// Starts the cluster and waits until a write has reached every node. Then starts the masters.
 pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcome<Report> {
     let begin = Instant::now();
     let mut launch = Launch::prepare(places, args).await?;
@@ -91,12 +97,15 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
         }
     };
     drop(waiting);
+    let took = begin.elapsed();
+    masters::start_all(places, args.masters, output).await?;
     Ok(Report {
         places: places.clone(),
         data_dir: launch.cluster.data_dir.clone(),
         nodes: launch.cluster.nodes.iter().map(|node| NodeLine::of(node, &seen)).collect(),
         voters: probe::leader(&seen).map_or(0, |leader| ready::voters(leader).len()),
-        took: begin.elapsed(),
+        masters: LocalMaster::load_all(places)?,
+        took,
     })
 }
 
@@ -186,7 +195,7 @@ impl Launch {
         for started in self.started.drain(..) {
             started.kill();
         }
-        down::stop_all(&cluster).await?;
+        control::stop_all(&cluster.nodes).await?;
         network::stop(&cluster).await;
         for node in &cluster.nodes {
             // Ignore errors, because the next `holdfast up` finds and reports any leftover files.
@@ -251,7 +260,10 @@ fn known_cluster(
     let flag = places.name_flag();
     let is_up = |node: &LocalNode| node.state() != ProcessState::Stopped;
     let is_linked = cluster.links == Links::Direct || cluster.network_runs();
-    if cluster.nodes.iter().all(is_up) && is_linked {
+    if cluster.nodes.iter().all(is_up)
+        && is_linked
+        && masters::to_start(places, args.masters)?.is_empty()
+    {
         return Err(Failure::new(
             Code::AlreadyUp,
             format!("the local cluster {name} is up already"),

@@ -10,7 +10,7 @@ use holdfast_cluster_tests::{
 use serde_json::{Value, json};
 
 /// Runs `scripts/cluster`, which must succeed, and returns its output.
-fn script(user: &User, line: &str) -> anyhow::Result<String> {
+pub(super) fn script(user: &User, line: &str) -> anyhow::Result<String> {
     let mut script = user.command(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/cluster"));
     Ended::of(script.args(line.split(' ')).env("HOLDFAST_BIN", holdfast()?), 3 * HANG)?.ok()
 }

@@ -8,7 +8,7 @@ from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
 HERE = ["python", "transactions"]
-ELSEWHERE = ["separate-databases", "stored-objects", "http"]
+ELSEWHERE = ["separate-databases", "state-and-claims", "stored-objects", "http"]
 
 
 @pytest.mark.parametrize("name", HERE)

@@ -72,7 +72,7 @@ async fn give(places: &Places, order: &Order, output: Output) -> Outcome<()> {
         Some(condition) => {
             let flag = places.name_flag();
             format!(
-                "network  {condition}\n\n  Look    holdfast ps{flag}\n  Mend    holdfast local heal{flag}"
+                "network  {condition}\n\n  Look    holdfast ps{flag}\n  Undo    holdfast local heal{flag}"
             )
         }
         None => "network  whole".to_owned(),

@@ -1,5 +1,5 @@
-//! Demonstrates a fail-over: kills the master that owns a change source, lets a second master (the *heir*) take over,
-//! and checks that a write with the old owner's fence is refused.
+//! Demonstrates a failover with temporary masters: kills the owner of a change source, lets a second master (the *heir*)
+//! take over, and checks that a write with the old owner's fence is refused.
 //!
 //! The owner runs as a separate process, so that a real `kill -9` can end it with no chance to clean up. The heir waits
 //! in this process. Time is measured from the kill until the heir is granted the claim.
@@ -9,18 +9,18 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use holdfast_client::{Claimed, Error, Fence, Instance, LeaseHolder, Opened};
-use serde_json::{Value, json};
+use holdfast_client::{Claimed, Fence, Instance, LeaseHolder, Opened};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-use super::patience::{PATIENCE, patiently};
-use super::ready::NAMESPACE;
+use super::result::{Failover, check_refused};
 use crate::cluster::local::{LocalCluster, Places};
 use crate::cluster::{CallArgs, Connection, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, print_line};
+use crate::playground::local::patience::{PATIENCE, patiently};
+use crate::playground::local::ready::NAMESPACE;
 use crate::system::program;
-use crate::words::{human, measured, millis, parse_duration};
+use crate::words::parse_duration;
 
 const SOURCE: &str = "git-main";
 const OWNER: &str = "master-a";
@@ -47,50 +47,8 @@ pub(crate) struct StandInArgs {
     pub(crate) ttl: Duration,
 }
 
-/// The result of one fail-over: the fences before and after it, and its duration.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failover {
-    /// The fence of the owner that was killed.
-    pub(crate) old_fence: u64,
-    /// The fence of the master that took over.
-    pub(crate) new_fence: u64,
-    /// How long the owner's lease lasted without a renewal.
-    pub(crate) ttl: Duration,
-    /// The time from killing the old owner until the new owner was granted the claim.
-    pub(crate) took: Duration,
-}
-
-impl Failover {
-    /// A one-line summary.
-    pub(crate) fn sentence(&self) -> String {
-        format!(
-            "{SOURCE} went from {OWNER} to {HEIR} {} after kill -9 (lease {}, fence {} -> {}); a \
-             write under the stale fence {} was refused.",
-            measured(self.took),
-            human(self.ttl),
-            self.old_fence,
-            self.new_fence,
-            self.old_fence,
-        )
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        json!({
-            "schema": "holdfast.failover/v1",
-            "changesource": SOURCE,
-            "from": OWNER,
-            "to": HEIR,
-            "old_fence": self.old_fence.to_string(),
-            "new_fence": self.new_fence.to_string(),
-            "lease_ms": millis(self.ttl),
-            "failover_ms": millis(self.took),
-            "stale_fence_refused": true,
-        })
-    }
-}
-
-/// `holdfast local failover`.
-pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outcome<()> {
+/// `holdfast local failover` without local masters.
+pub(super) async fn run(places: &Places, ttl: Duration, output: Output) -> Outcome<()> {
     let cluster = LocalCluster::require(places)?;
     // No patience brings back a stopped node.
     let running = cluster.nodes.iter().filter_map(|node| node.pid()).count();
@@ -104,6 +62,11 @@ pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outco
     let failover = fail_over(&endpoints, ttl).await?;
     drop(waiting);
     output.answer(&failover.sentence(), || failover.json());
+    output.note(&format!(
+        "this was a demonstration with temporary masters in the namespace {NAMESPACE}; for lasting \
+         ones: holdfast up --masters 2{}",
+        places.name_flag()
+    ));
     Ok(())
 }
 
@@ -145,7 +108,8 @@ async fn take_over(
     let new_fence = wait_for_claim(connection, heir, source, killed + ttl + SLACK).await?;
     let took = killed.elapsed();
     check_fences(connection, heir, source, old_fence, new_fence).await?;
-    Ok(Failover { old_fence, new_fence, ttl, took })
+    let [source, from, to] = [SOURCE, OWNER, HEIR].map(str::to_owned);
+    Ok(Failover { source, from, to, old_fence, new_fence, ttl, took })
 }
 
 async fn start_owner(endpoints: &[String], ttl: Duration) -> Outcome<(Child, u64)> {
@@ -236,17 +200,8 @@ async fn check_fences(
     old: u64,
     new: u64,
 ) -> Outcome<()> {
-    let state = connection.client.state();
-    let object = connection.call(state.get_object_id("failover", "cli")).await?;
     let fence = |token| Fence { change_source: source, token };
-    match state.set_fenced(object, "last_change", b"\"late\"".to_vec(), fence(old)).await {
-        Err(Error::Refused { reason, .. }) if reason == "STALE_FENCE" => {}
-        Err(other) => return Err(connection.explain(&other).await),
-        Ok(_) => {
-            return Err(Failure::new(Code::DemoFailed, format!("the stale fence {old} was taken"))
-                .help("this must not happen: please report it"));
-        }
-    }
+    let object = check_refused(connection, "failover", fence(old)).await?;
     let value = format!("\"{new}\"").into_bytes();
     connection.call(heir.set_fenced(object, "last_change", value, fence(new))).await?;
     Ok(())
@@ -268,27 +223,4 @@ pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     holder.lost().await;
     // The scene notices this by itself, so there is no error to print.
     Ok(Exit::No)
-}
-
-#[cfg(test)]
-mod tests {
-    //! Tests of the summary line of a fail-over.
-    use super::*;
-
-    #[test]
-    fn one_line_sums_it_up() {
-        let failover = Failover {
-            old_fence: 12,
-            new_fence: 17,
-            ttl: Duration::from_secs(1),
-            took: Duration::from_millis(1_043),
-        };
-        assert_eq!(
-            failover.sentence(),
-            "git-main went from master-a to master-b 1043 ms after kill -9 (lease 1.0 s, fence 12 \
-             -> 17); a write under the stale fence 12 was refused."
-        );
-        assert_eq!(failover.json()["failover_ms"], 1_043);
-        assert_eq!(failover.json()["new_fence"], "17");
-    }
 }

@@ -1,4 +1,4 @@
-//! The signals that `holdfast lock` passes on to its command.
+//! The signals that a holder passes on to its command.
 
 use std::task::Poll;
 use std::{fs, io};
@@ -8,6 +8,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::output::Exit;
 use crate::system::children;
 
 /// The signals that ask a process to end.
@@ -16,19 +17,27 @@ pub(super) const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, 
 const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// Catches the signals in `ENDING` and `OTHERS`, and yields them one at a time.
-pub(super) struct Signals {
+pub(crate) struct Signals {
     /// Tokio's signal streams. They only wake the waiting task, which then reads the signal from `arrived`.
     streams: Vec<unix::Signal>,
     /// The received signals and their senders. Tokio does not report the sender of a signal.
     arrived: SignalsInfo<WithRawSiginfo>,
     has_seen_ctrl_c: bool,
+    is_told_to_stop: bool,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Caught {
+pub(crate) struct Caught {
     pub(super) signal: Signal,
     /// Whether the signal came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
     pub(super) is_typed: bool,
+}
+
+impl Caught {
+    /// The exit code of a holder that this signal interrupts before its command starts.
+    pub(crate) fn exit(self) -> Exit {
+        Exit::OfCommand(children::exit_code(self.signal.as_raw()))
+    }
 }
 
 impl Signals {
@@ -48,6 +57,7 @@ impl Signals {
             streams: streams.collect::<io::Result<_>>()?,
             arrived,
             has_seen_ctrl_c: false,
+            is_told_to_stop: false,
         })
     }
 
@@ -63,7 +73,7 @@ impl Signals {
     }
 
     /// Waits for `work` and returns its result. If a signal arrives first, returns that signal as the error.
-    pub(super) async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Caught> {
+    pub(crate) async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Caught> {
         tokio::select! {
             biased;
             caught = self.next() => Err(caught),
@@ -77,11 +87,17 @@ impl Signals {
         self.has_seen_ctrl_c
     }
 
+    /// Whether a signal has asked this process to end. SIGHUP does not count, because many commands reload on it.
+    pub(crate) fn is_told_to_stop(&self) -> bool {
+        self.is_told_to_stop
+    }
+
     fn take(&mut self) -> Option<Caught> {
         let info = self.arrived.pending().next()?;
         let signal = Signal::from_named_raw(info.si_signo)?;
         let is_typed = children::is_typed(signal, info.si_code);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
+        self.is_told_to_stop |= ENDING.contains(&signal) && signal != Signal::HUP;
         Some(Caught { signal, is_typed })
     }
 }

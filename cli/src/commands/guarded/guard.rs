@@ -1,18 +1,18 @@
-//! `holdfast __guard`: runs the command of `holdfast lock`, and ends it before the lock is lost.
+//! `holdfast __guard`: runs the user's command, and ends it before the grant is lost.
 //!
-//! The holder (the `holdfast lock` process) keeps telling the guard when the lock expires (`news.rs`). If that time
+//! The holder keeps telling the guard when the grant expires (`news.rs`). If that time
 //! approaches without an update, the guard sends SIGTERM, then SIGKILL, to the command and all its descendants. This
 //! works whether the holder was killed, suspended or partitioned.
 //!
 //! Invariants:
-//! - The guard reads time from CLOCK_BOOTTIME. It does not start the command if the lock is about to expire.
+//! - The guard reads time from CLOCK_BOOTTIME. It does not start the command if the grant is about to expire.
 //! - The guard prints nothing while the command runs, because a full or closed output pipe would block or end it.
 //! - The guard has its own process group, so terminal signals do not reach it. At a terminal, the command runs in the
 //!   holder's group, so that it behaves like any other command.
 //! - If the guard is killed, the kernel kills the command, and the holder kills the command's descendants.
 //!
-//! When a frozen machine resumes, the command may run briefly after its lock has expired. Such a command is harmless
-//! only if its writes are checked against the lock's fence.
+//! When a frozen machine resumes, the command may run briefly after its grant has expired. Such a command is harmless
+//! only if its writes are checked against the grant's fence.
 
 use std::ffi::OsString;
 use std::io;
@@ -34,13 +34,13 @@ use crate::system::children;
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
-/// How long before the lock's expiry the command is killed, measured on this machine's clock. After that expiry, at
-/// least 1 % of the ttl plus 10 ms passes before the cluster reassigns the lock.
+/// How long before the grant's expiry the command is killed, measured on this machine's clock. After that expiry, at
+/// least 1 % of the ttl plus 10 ms passes before the cluster reassigns the grant.
 const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(crate) struct GuardArgs {
-    /// When the lock expires, in nanoseconds since boot.
+    /// When the grant expires, in nanoseconds since boot.
     #[arg(long)]
     pub(crate) until: u64,
     /// How long before being killed the command gets SIGTERM, in milliseconds.
@@ -64,7 +64,7 @@ pub(crate) struct GuardedArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What the guard does with the command as the lock's expiry approaches: let it run, send SIGTERM, or send SIGKILL.
+/// What the guard does with the command as the grant's expiry approaches: let it run, send SIGTERM, or send SIGKILL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Run,
@@ -73,7 +73,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Returns the current phase for a lock that is held until `until`, a time since boot.
+    /// Returns the current phase for a grant that is held until `until`, a time since boot.
     pub(super) fn now(until: Duration, notice: Duration) -> Phase {
         match until.saturating_sub(BootTime::now().since_boot()) {
             left if left <= KILL_BEFORE => Phase::Kill,

@@ -1,4 +1,4 @@
-//! Messages from the process that holds a lock to its guard, the child process that supervises the user's command.
+//! Messages from the process that holds a grant to its guard, the child process that supervises the user's command.
 //!
 //! Messages travel over a Unix socket. The socket is the guard's standard input, so that the command inherits no extra
 //! file descriptor. The command still needs the user's real standard input, so the first message carries that
@@ -22,7 +22,7 @@ use super::signals::Caught;
 const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
 pub(super) enum News {
-    /// The lock is held until this time, measured since boot.
+    /// The grant is held until this time, measured since boot.
     Until(Duration),
     /// The holder has received a signal.
     Signal(Caught),

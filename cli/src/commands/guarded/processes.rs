@@ -1,4 +1,4 @@
-//! How a lock's holder and its guard start, find and end the command's processes.
+//! How a holder and its guard start, find and end the command's processes.
 //!
 //! Invariants:
 //! - A *stranger* is a descendant of this process that existed before the command started. Strangers and their
@@ -203,7 +203,7 @@ fn send_with(kill: fn(Pid, Signal) -> Result<(), Errno>, pid: Pid, signal: Signa
 pub(super) fn failure(error: io::Error) -> Failure {
     Failure::new(Code::CommandFailed, "cannot supervise the command")
         .cause(error.to_string())
-        .help("holdfast lock needs /proc, and must be allowed to start two processes")
+        .help("holdfast needs /proc, and must be allowed to start two processes")
 }
 
 #[cfg(test)]

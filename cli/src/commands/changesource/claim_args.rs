@@ -1,0 +1,76 @@
+//! The flags of `holdfast changesource claim`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::commands::guarded::{Timing, parse_wait};
+use crate::output::{Code, Failure, Outcome};
+use crate::words::parse_duration;
+
+/// The default of `--ttl` with a command.
+const TTL_DEFAULT: Duration = Duration::from_secs(10);
+const WITH_COMMAND: &str = "With a command";
+
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "holdfast changesource claim [OPTIONS] --as <MASTER> <NAME> [-- <COMMAND>...]"
+)]
+pub(crate) struct ClaimArgs {
+    /// The change source; created if it does not exist
+    #[arg(required_unless_present = "command")]
+    name: Option<String>,
+    /// The new owner; created if it does not exist
+    #[arg(long = "as", value_name = "MASTER")]
+    pub(super) master: String,
+    /// How long the claim lasts without a renewal; only a claim with a command is renewed [default: 10s with a command,
+    /// otherwise until it is released or its master is expired]
+    #[arg(long, value_parser = parse_duration)]
+    pub(super) ttl: Option<Duration>,
+    /// How long the claim lasts if this process loses its connection; from 500ms to --ttl [default: --ttl]
+    #[arg(long, help_heading = WITH_COMMAND, value_parser = parse_duration)]
+    grace: Option<Duration>,
+    /// How long to wait for the change source; a bare number is seconds, and 0 asks once [default: no limit]
+    #[arg(short, long, help_heading = WITH_COMMAND, value_parser = parse_wait)]
+    pub(super) wait: Option<Duration>,
+    /// After losing the change source or the cluster, stand by again instead of exiting
+    #[arg(long, help_heading = WITH_COMMAND)]
+    pub(super) rejoin: bool,
+    /// Print no messages about waiting, taking over, or a claim without a lease
+    #[arg(short, long)]
+    pub(super) quiet: bool,
+    /// Detach from the terminal, as the masters of a local cluster do
+    #[arg(long, hide = true)]
+    pub(super) own_session: bool,
+    /// Command to run while the master owns the change source; gets HOLDFAST_CHANGESOURCE, HOLDFAST_MASTER, and the
+    /// fencing token in HOLDFAST_FENCE
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+impl ClaimArgs {
+    /// Returns the change source and the command, which may be empty. A single word after `--` is the change source,
+    /// unless one was named before it.
+    pub(super) fn operands(&self) -> Outcome<(&str, &[OsString])> {
+        let usage = |what: &str| {
+            Failure::new(Code::Usage, what)
+                .help("holdfast changesource claim NAME --as MASTER -- COMMAND")
+        };
+        let (name, command) = match (&self.name, &self.command[..]) {
+            (Some(name), command) => (name.as_str(), command),
+            (None, [name]) => {
+                (name.to_str().ok_or_else(|| usage("the name is not valid UTF-8"))?, &[][..])
+            }
+            (None, _) => return Err(usage("with a command, the change source comes before --")),
+        };
+        if command.is_empty() && (self.grace.is_some() || self.wait.is_some() || self.rejoin) {
+            return Err(usage("--grace, --wait and --rejoin need a command"));
+        }
+        Ok((name, command))
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        Timing::new(self.ttl.unwrap_or(TTL_DEFAULT), self.grace)
+    }
+}
