@@ -122,14 +122,16 @@ pub(crate) fn failure(error: &Error) -> Failure {
     match error {
         Error::Refused { reason, code, message, .. } => refused(reason, *code, message),
         Error::NotApplied { .. } | Error::Unavailable { .. } => out_of_reach(error),
-        Error::OutcomeUnknown { cause, .. } => {
-            Failure::new(Code::OutcomeUnknown, "the write was sent, and its outcome is unknown")
-                .cause(cause.to_string())
-                .help(
-                    "read the value to see whether it was applied. For programs: retrying with the \
-                     same id is safe, and the client library does so until its deadline",
-                )
-        }
+        Error::OutcomeUnknown { cause, .. } => Failure::new(
+            Code::OutcomeUnknown,
+            "the write was sent, and its outcome is unknown",
+        )
+        .cause(cause.to_string())
+        .help(
+            "it may be applied already, later or never, so repeat this command only if applying it \
+                     twice does no harm. For programs: retrying with the same id is safe, and the \
+                     client library does so until its deadline",
+        ),
         Error::SessionExpired { .. } => Failure::new(Code::SessionExpired, error.to_string())
             .help("run the command again; it opens a new session"),
         Error::LeaseLost { lease, .. } => lease_lost(&format!("lease {lease} is lost")),

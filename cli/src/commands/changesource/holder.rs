@@ -114,6 +114,10 @@ impl Holder<'_> {
                     }
                     self.note(&format!("has lost {}, and stands by again", self.source));
                 }
+                Ok(exit) if exit.number() != 0 => {
+                    self.note(&format!("ends, because its command exited with {}", exit.number()));
+                    return Ok(exit);
+                }
                 ended => return ended,
             }
         }
@@ -144,6 +148,11 @@ impl Holder<'_> {
         let (client, timing) = (&self.connection.client, self.args.timing());
         let source = client.change_sources().find_id(self.source).await?;
         (self.is_patient, self.outage) = (true, None);
+        let master = client.masters().find_id(&self.args.master).await?;
+        if client.masters().get(master).await?.is_some_and(|it| it.lease.is_none() && it.claims > 0)
+        {
+            self.note("opens a lease, which ends the claims that it had without one");
+        }
         let lease = self.open_lease(wait).await?;
         let claim = loop {
             let Claimed::AlreadyClaimed(owner) = lease.claim(source).await? else {

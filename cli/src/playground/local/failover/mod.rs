@@ -61,10 +61,9 @@ pub(super) async fn run(places: &Places, args: &FailoverArgs, output: Output) ->
         return Err(Failure::new(Code::Usage, what).help("leave out --ttl"));
     }
     let connection = masters::connect(places)?;
-    let waiting = Progress::start(output, "waiting for the lease of the killed owner to run out");
-    let failover =
-        Contest { places, connection: &connection, masters: &masters, source }.fail_over().await;
-    drop(waiting);
+    let failover = Contest { places, connection: &connection, masters: &masters, source }
+        .fail_over(output)
+        .await;
     connection.close().await;
     let failover = failover?;
     output.answer(&failover.sentence(), || failover.json());
@@ -73,10 +72,14 @@ pub(super) async fn run(places: &Places, args: &FailoverArgs, output: Output) ->
 }
 
 impl Contest<'_> {
-    async fn fail_over(&self) -> Outcome<Failover> {
+    async fn fail_over(&self, output: Output) -> Outcome<Failover> {
+        let looking = Progress::start(output, "looking for the owner and a standby");
         let (id, old, victim) = self.victim().await?;
+        drop(looking);
         let killed = Instant::now();
         Process::from(victim).kill().await?;
+        output.note(&format!("killed {}, the owner of {}", victim.name, self.source));
+        let _waiting = Progress::start(output, "waiting for its lease to run out");
         let taken_over = async {
             let new = patiently(async || self.next_owner(id, &old, killed).await).await?;
             let (took, stale) = (killed.elapsed(), Fence { change_source: id, token: old.token });
@@ -125,8 +128,14 @@ impl Contest<'_> {
         let listed = self.connection.call(sources.list(None, None)).await?;
         let found = listed.into_iter().find(|it| it.name == self.source);
         found.and_then(|it| Some((it.id, it.claimant?))).ok_or_else(|| {
-            Failure::new(Code::Absent, format!("no master owns {}", self.source))
-                .help(format!("name a change source that has an owner, or {}", self.add_master()))
+            let help = match self.masters.iter().any(|it| it.changesource == self.source) {
+                true => self.add_master(),
+                false => format!(
+                    "name the change source of a local master; holdfast ps{} lists them",
+                    self.places.name_flag()
+                ),
+            };
+            Failure::new(Code::Absent, format!("no master owns {}", self.source)).help(help)
         })
     }
 
@@ -136,6 +145,9 @@ impl Contest<'_> {
         let found = self.masters.iter().find(|it| it.name == *name && it.pid().is_some());
         found.filter(|_| owner.lease.is_some()).ok_or_else(|| {
             let help = match owner.lease {
+                Some(_) if !self.can_work(name) => {
+                    "it has ended already; wait for its lease to run out".to_owned()
+                }
                 Some(_) => {
                     "nothing was killed; stop that program yourself, or wait for its lease to end"
                         .to_owned()

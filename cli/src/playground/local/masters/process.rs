@@ -91,8 +91,11 @@ async fn launch(places: &Places, master: &mut LocalMaster) -> Outcome<Started> {
     let mut all = LocalMaster::load_all(places)?;
     let known = all.iter_mut().find(|other| other.name == master.name);
     if known.as_ref().is_some_and(|known| known.pid().is_some()) {
-        return Err(Failure::new(Code::AlreadyUp, format!("{} is running already", master.name))
-            .help(format!("see it with holdfast ps{}", places.name_flag())));
+        return Err(Failure::new(
+            Code::AlreadyUp,
+            format!("{} has a process already", master.name),
+        )
+        .help(format!("if it is paused: holdfast local resume{}", places.name_flag())));
     }
     let log = places.master_log(&master.name);
     let started =
