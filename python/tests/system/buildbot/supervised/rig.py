@@ -64,6 +64,9 @@ builder('long', 'w2', until('go'))
 class Rig(contextlib.ExitStack):
     """One site. With ``server``, its database is there, and otherwise in SQLite."""
 
+    command_s = 2 * HANG
+    """The time limit of each command."""
+
     def __init__(self, site, path, server=None, config=""):
         super().__init__()
         self.site, self.path, self.directory = site, path, path / "master"
@@ -264,7 +267,7 @@ class Rig(contextlib.ExitStack):
 
     def _run(self, command, code):
         done = subprocess.run(
-            command, env=self.env, capture_output=True, text=True, timeout=2 * HANG, cwd="/"
+            command, env=self.env, capture_output=True, text=True, timeout=self.command_s, cwd="/"
         )
         assert code in (done.returncode, None), done.stdout + done.stderr
         return done.stdout + done.stderr
