@@ -25,6 +25,8 @@ _UNUSABLE = "connected workers that no builder can use"
 """The beginning of a sentence in a master's status."""
 _FAILED = "has failed to start"
 """The end of another. Most services start only on the active master, after a deploy has passed."""
+_STALLED = "stalled"
+"""The warning that is only a note: it must not block the restart or the deploy that ends it."""
 _CHECK_OF_UNIT = {"keepalived": "address", "haproxy": "proxy", "buildbot@master": "master"}
 
 
@@ -81,6 +83,8 @@ def notes(facts: Facts) -> Iterator[str]:
         if not marks[first] & marks[second]:
             yield f"The masters on {first} and {second} run different files: copy them, and {_UP}."
             break
+    if any(one["check"] == _STALLED for one in _site_warnings(facts.cluster)):
+        yield "A scheduler, the distributor or a reporter is stalled: run holdfast status."
 
 
 def metrics(found: list[Problem], now: float) -> str:
@@ -118,11 +122,11 @@ def _machines(facts: Facts) -> Iterator[Problem]:
 def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
     if not status or status["verdict"] != "healthy" or not status["can_lose"]:
         yield Problem("cluster", "Holdfast cannot lose a node", "run holdfast doctor")
+    for one in _site_warnings(status):
+        if one["check"] != _STALLED:
+            what = " ".join([f"holdfast status warns of {one['check']}", *one["names"]])
+            yield Problem("master", what, one["help"])
     if status and status.get("buildbot"):
-        for site in status["buildbot"]["sites"]:
-            for one in site["warnings"]:
-                what = " ".join([f"holdfast status warns of {one['check']}", *one["names"]])
-                yield Problem("master", what, one["help"])
         for master in status["buildbot"]["masters"]:
             for line in master["held"]:
                 if line.startswith(_UNUSABLE):
@@ -131,6 +135,11 @@ def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
                 elif line.endswith(_FAILED):
                     advice = "see its twistd.log, and deploy working files"
                     yield Problem("master", f"on {master['master']}, {line}", advice)
+
+
+def _site_warnings(status: dict[str, Any] | None) -> list[dict[str, Any]]:
+    sites = status["buildbot"]["sites"] if status and status.get("buildbot") else []
+    return [one for site in sites for one in site["warnings"]]
 
 
 def _deploys(reports: dict[str, Report]) -> Iterator[Problem]:

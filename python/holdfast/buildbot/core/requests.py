@@ -1,4 +1,4 @@
-"""Frees the build requests of a master that has stopped or died.
+"""Finds the waiting build requests, and frees those of a master that has stopped or died.
 
 When Buildbot 4.3.0 cleans up after a master, it ends that master's builds with RETRY but leaves
 their requests claimed: ``unclaimBuildRequests`` frees only the caller's own claims.
@@ -6,14 +6,30 @@ their requests claimed: ``unclaimBuildRequests`` frees only the caller's own cla
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+import sqlalchemy as sa
 from buildbot.process.results import RETRY
 
 from holdfast.buildbot import adapter
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
+
+
+def queues(conn: sa.Connection, model: Any) -> dict[str, tuple[float, ...]]:
+    """Returns the builders that have unclaimed requests, with Buildbot's sort key. Blocks."""
+    requests, claims = model.buildrequests.c, model.buildrequest_claims.c
+    builders = model.builders.c
+    query = sa.select(
+        builders.name, sa.func.max(requests.priority), sa.func.min(requests.submitted_at)
+    ).where(
+        requests.builderid == builders.id,
+        requests.complete == 0,
+        ~sa.exists().where(claims.brid == requests.id),
+    )
+    rows = conn.execute(query.group_by(builders.id, builders.name))
+    return {name: (-priority, since) for name, priority, since in rows}
 
 
 async def settle(master: BuildMaster, masterid: int) -> list[int]:

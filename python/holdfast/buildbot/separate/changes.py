@@ -36,7 +36,7 @@ class Changes:
 
     def __init__(self, master: BuildMaster, layout: Layout) -> None:
         self._layout = layout
-        self._deliveries = Deliveries(master)
+        self.deliveries = Deliveries(master)
         self._master = master
         self._add: Callable[..., Any] = master.data.updates.addChange
         self._add_row: Callable[..., Any] = master.db.changes.addChange
@@ -48,7 +48,7 @@ class Changes:
         self._patches.set(self._master.data.updates, adapter.database.ADD_CHANGE, self.add_change)
         self._patches.set(self._master.db.changes, adapter.database.INSERT_CHANGE, self.add_row)
         self._patches.set(self._master.db.pool, adapter.database.DO, self.do)
-        self._deliveries.install(self._patches)
+        self.deliveries.install(self._patches)
 
     def remove(self) -> None:
         """Restores the methods."""
@@ -95,15 +95,15 @@ class Changes:
         if poll.marks.is_inherited(key):
             note(f"change {change.get('revision')} was already added")
             return None
-        schedulers = self._deliveries.subscribed()
+        schedulers = self.deliveries.subscribed()
         added = await self._add_or_skip(poll, key, *args, **change)
-        if not schedulers <= self._deliveries.subscribed():
+        if not schedulers <= self.deliveries.subscribed():
             # A scheduler has stopped, and may have missed the change.
             self._leave_to_next_owner(poll)
         try:
             # With a role, the checkpoint has what the schedulers still owe.
             if not self._layout.has_role:
-                await self._deliveries.finished()
+                await self.deliveries.finished()
             await poll.marks.put(poll, key, change)
         except BaseException as error:
             # A listener that has stopped waiting for this change still adds the next one.

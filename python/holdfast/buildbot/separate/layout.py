@@ -26,6 +26,7 @@ from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.core.ownership import Ownership
+from holdfast.buildbot.core.stalls import Stalls
 from holdfast.buildbot.core.status import needing_owners
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.core.watchdog import Watchdog
@@ -56,6 +57,7 @@ class Separate:
     def __init__(self, master: BuildMaster, settings: ClusterSettings) -> None:
         self.master = master
         self._settings = settings
+        self.stalls = Stalls(master, self._is_working)
 
     @property
     def has_role(self) -> bool:
@@ -124,6 +126,8 @@ class Separate:
         self._ownership.start()
         self._describing.start()
         self._leaving.start()
+        self.stalls.watch_schedulers(lambda: self._changes.deliveries.progress())
+        self.stalls.loop.start()
         self._requests.start()
         self._watchdog.start()
         await self._database.look()
@@ -143,6 +147,7 @@ class Separate:
         self._database.stop()
         self._describing.stop()
         self._leaving.stop()
+        self.stalls.loop.stop()
         # It may be waiting for the lock that the caller holds.
         self._adapting.cancel()
         self._replacing.cancel()
@@ -256,7 +261,7 @@ class Separate:
         await self._cluster.describe(self._status())
 
     async def _describe(self) -> None:
-        await self._ownership.describe(self._status())
+        await self._ownership.describe({**self._status(), **self.stalls.status()})
 
     def _status(self) -> dict[str, object]:
         sources = needing_owners(self.master.config.change_sources)
@@ -322,6 +327,9 @@ class Separate:
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
         note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")
+
+    def _is_working(self) -> bool:
+        return self._is_in_place and self._database.use is not Use.SILENT and self._may_claim()
 
     def _may_claim(self) -> bool:
         return True

@@ -33,7 +33,11 @@ _FLAGS = [
     ("restart", "--nodaemon", "the same as start --nodaemon"),
     ("stop", "-c --clean", "let the running builds finish first"),
     ("stop", "--no-wait", "return at once"),
-    ("status", "--strict", "exit with 1 for an unfinished or failed deploy, or a failed service"),
+    (
+        "status",
+        "--strict",
+        "exit with 1 for an unfinished or failed deploy, or a failed or stalled service",
+    ),
 ]
 _TIME_OUTS = {
     "start": "--start_timeout",

@@ -177,3 +177,10 @@ def test_patroni_whose_main_loop_hangs_counts_as_silent(monkeypatch):
     assert patroni.live_status("10.0.0.2") == HEIR
     del answers["/liveness"]
     assert patroni.live_status("10.0.0.2") is None
+
+
+def test_stall_is_a_note_so_that_it_blocks_no_restart():
+    buildbot = {"sites": [{"warnings": [{**DIFFERS, "check": "stalled"}]}], "masters": []}
+    seen = facts(cluster={**CLUSTER, "buildbot": buildbot})
+    assert not verdict.problems(site().settings, seen)
+    assert "is stalled" in next(verdict.notes(seen))

@@ -35,6 +35,17 @@ class Gated(StampedPoller):
 poll_times.LIMIT_S = 2
 BuildmasterConfig['change_source'] = [Gated(name='own', pollInterval=1)]
 """
+STALL = """
+    from holdfast.buildbot.core import stalls
+
+    stalls.STALLED_S = stalls.CHECK_S
+    checks = master.service_manager.namedServices['Holdfast'].layout.stalls.loop
+    checks.period = 0.5
+    checks.wake()
+    await master.scheduler_manager.namedServices['s']._change_consumption_lock.acquire()
+    await master.data.updates.addChange(author='a', comments='')
+"""
+END_STALL = "master.scheduler_manager.namedServices['s']._change_consumption_lock.release()"
 GATE = "master.change_svc.namedServices['own'].gate"
 FUSSY = """[schedulers.AnyBranchScheduler(
     name="fussy", builderNames=["quick"], fileIsImportant=lambda change: change.files[0]
@@ -139,7 +150,12 @@ def test_masters_with_a_database_each(site, cluster, prometheus):
     operator, config = Operator(prometheus, cluster, "alerts"), holdfast(cluster, "alerts")
     pair = Pair(site.master("alerts-a", config + OWN_SOURCE), site.master("alerts-b", config))
     try:
-        pair.start()
+        first, _ = pair.start().masters
+        assert first.ask(STALL) is None
+        operator.expects("Stalled")
+        for said in (operator.run("status"), operator.get(""), first.log()):
+            assert "stalled scheduler: a change waits" in said
+        assert first.ask(END_STALL) is None
         lose_both(operator, *pair.masters, lambda name: operator.run("master", "forget", name))
     finally:
         pair.stop()

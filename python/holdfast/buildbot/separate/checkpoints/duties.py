@@ -84,11 +84,13 @@ class Duties:
         self._schedulers = Schedulers(master, patches, self._touch)
         self._steps = Steps(master, patches, role, database)
         self._intake = Intake(master, patches, role, board, self._context)
-        self._ticking = Loop(master.reactor, "noticing stalls", self._intake.tick, 1.0)
+        self._ticking = Loop(master.reactor, "noticing a blocked reactor", self._intake.tick, 1.0)
         self._has_paused_bots = False
         self._busy_at = 0.0
         self._announced = 0
         self.takeover: dict[str, Any] | None = None
+        layout.stalls.watch_schedulers(self._schedulers.progress)
+        layout.stalls.watch_reporters(self._steps.reported)
         lost_workers.install()
         database.listen()
         self._watching = spawn(board.follow(), "watching the other masters")
@@ -225,6 +227,7 @@ class Duties:
         """Starts no build, and gives up the change sources."""
         self._apply()
         self._layout.stop_sources()
+        self._layout.stalls.reset()
 
     def close(self) -> None:
         """Sends new workers to the next master."""

@@ -15,6 +15,7 @@ from holdfast.buildbot.adapter import activity
 from holdfast.buildbot.core.loops import spawn, wait_at_most
 from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.stalls import Progress
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.checkpoints.journal import part
 from holdfast.buildbot.separate.checkpoints.reading import Debts
@@ -50,6 +51,7 @@ class Schedulers:
         self._wrapped: dict[str, Any] = {}
         self._objects: frozenset[tuple[str, str]] = frozenset()
         self._changes: set[tuple[str, int]] = set()
+        self._finished: Counter[str] = Counter()
         self._upstream: set[tuple[int, int]] = set()
         self._oldest: dict[tuple[str, int], float] = {}
         """When each scheduler began to handle its oldest change."""
@@ -92,6 +94,11 @@ class Schedulers:
             "later changes wait. Restart this master; a change that hangs twice is skipped"
             for name, changeid in self._hung()
         ]
+
+    def progress(self) -> Progress:
+        """Counts the finished changes of each subscribed scheduler that owes one."""
+        subscribed = {one.name for one in self._manager if adapter.schedulers.subscription(one)}
+        return {name: self._finished[name] for name, _ in self._changes if name in subscribed}
 
     def inherit(self, checkpoint: Checkpoint) -> None:
         """Takes the debts of a checkpoint, and keeps the state of schedulers that are not here."""
@@ -205,7 +212,11 @@ class Schedulers:
         Buildbot queues that call at the scheduler's lock, and does not wait for it.
         """
         lock = Lock.of(adapter.schedulers.change_lock(scheduler))
-        lock.run(self._changes.discard, (scheduler.name, changeid))
+        lock.run(self._finish, scheduler.name, changeid)
+
+    def _finish(self, name: str, changeid: int) -> None:
+        self._changes.discard((name, changeid))
+        self._finished[name] += 1
 
     async def _follow(self, scheduler: Any, follow: Call, key: Any, msg: Any) -> Any:
         debt = (scheduler.objectid, msg["bsid"])

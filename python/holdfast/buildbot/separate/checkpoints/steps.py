@@ -21,6 +21,7 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld
+from holdfast.buildbot.core.stalls import Progress
 from holdfast.buildbot.core.stopping import stop_at_once
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.gates.builds import running_builds
@@ -51,6 +52,9 @@ class Steps:
         """How many builds are about to take a number, by the id of their builder."""
         self._guarded: weakref.WeakSet[Any] = weakref.WeakSet()
         self._reporting = Lock()
+        self._events: Counter[str] = Counter()
+        self._passed: Counter[str] = Counter()
+        """How many events have come for each reporter, and how many no longer wait here."""
         self._footprints = Footprints(master, patches, lambda *_: self._insist(Tenure.checkpoint))
         patches.wrap(master.data.updates, adapter.checkpoints.ADD_BUILD, self._add_build)
         patches.wrap(Build, adapter.builds.START_STEP, self._next_step)
@@ -64,6 +68,10 @@ class Steps:
         """Returns what a checkpoint says about the builds, beyond their rows."""
         numbers = {str(id_): number for id_, number in self._database.numbers.items()}
         return {"running": self._running(), "starting": dict(self._starting), "numbers": numbers}
+
+    def reported(self) -> Progress:
+        """Counts the events that each reporter has got, if another one waits for it."""
+        return {name: self._passed[name] for name in self._events - self._passed}
 
     def inherit(self, checkpoint: Checkpoint) -> None:
         """Skips the build numbers that a master may have used after its last checkpoint."""
@@ -185,8 +193,10 @@ class Steps:
         role = self._role
         if reporter.master is not self._master:
             return await report(reporter, key, msg)
+        self._events[reporter.name] += 1
         async with self._reporting:
             await self._pause(lambda: role.state is State.CHANGING and role.has_claim)
+            self._passed[reporter.name] += 1
             if self._is_replaced:
                 return None
             # Called inside the block, which keeps the reports in order.

@@ -9,6 +9,7 @@ was in flight when its master died.
 from __future__ import annotations
 
 import time
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 import sqlalchemy as sa
@@ -20,6 +21,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note, note_error
 from holdfast.buildbot.core.outage import Withheld, is_outage
+from holdfast.buildbot.core.stalls import Progress
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
 from holdfast.buildbot.shared.database.feed import completion_of
@@ -87,6 +89,7 @@ class Reports:
         self._kept: dict[tuple[int, str], Any] = {}
         """The messages that their rows cannot hold, by row."""
         self._in_flight: dict[int, set[str]] = {}
+        self._handed: Counter[int] = Counter()
         self._free_since: dict[_Row, float] = {}
         self._is_idle = False
         self._is_behind = False
@@ -146,6 +149,23 @@ class Reports:
         while not self._is_idle and steady(reactor).seconds() < until:
             await task.deferLater(steady(reactor), 0.05)
             await self._sweep()
+
+    async def progress(self) -> Progress:
+        """Returns the reporters that could take a waiting event now; see :mod:`.core.stalls`."""
+        progress: Progress = {}
+        if not self._subscriptions:
+            return progress
+        rows, members = await self._master.db.pool.do(self._read, list(self._subscriptions))
+        others = members - {self._master.masterid}
+        for row in rows:
+            report, in_flight = batches.decode(row.text), self._in_flight.get(row.objectid, ())
+            callback = self._callback(row.objectid, tuple(report["key"]))
+            is_due = row.name not in in_flight and len(in_flight) < IN_FLIGHT_MAX
+            reporter = reporter_of(callback) if callback else None
+            if reporter is not None and is_due and report["master"] not in others:
+                # It is also progress if another master takes the oldest row.
+                progress.setdefault(reporter.name, (self._handed[row.objectid], row.name))
+        return progress
 
     def _live(self, objectid: int) -> list[Subscription]:
         return [one for one in self._subscriptions.get(objectid, ()) if one.callback is not None]
@@ -259,6 +279,7 @@ class Reports:
             callback = self._callback(row.objectid, key)
             if callback is None:
                 return
+            self._handed[row.objectid] += 1
             self._kept.pop((row.objectid, row.name), None)
             try:
                 if message is not _NO_MESSAGE:

@@ -125,6 +125,11 @@ class Scheduler(Holder):
         is_held = tenure is not None and not tenure.is_over and self._ledger_of is tenure
         return is_held and self.service.active
 
+    @property
+    def takes_changes(self) -> bool:
+        """Whether the scheduler is ready, and subscribed to changes."""
+        return self.is_ready and bool(self._callbacks(("changes", None, "new")))
+
     def adopt(self) -> None:
         """See :meth:`Holder.adopt`."""
         super().adopt()

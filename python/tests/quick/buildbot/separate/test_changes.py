@@ -7,6 +7,7 @@ from sqlalchemy.exc import OperationalError
 
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.outage import PAUSE_S
+from holdfast.buildbot.core.stalls import CHECK_S, STALLED_S
 from holdfast.buildbot.separate.deliveries import PATIENCE_S
 from holdfast.buildbot.separate.marks import ATTEMPTS_MAX
 from tests.support.scale import CROWD
@@ -160,3 +161,16 @@ def test_busy_scheduler_goes_on_after_many_changes_that_it_ignores(world):
     busy.end()
     world.poll(add("a"), store(1))
     assert world.seen == 1
+
+
+# guarantee: stalls-are-reported
+def test_scheduler_that_finishes_no_change_is_reported_as_stalled(world):
+    def stalled():
+        return world.stored(ME, "holdfast.buildbot.Master")["status"].get("stalled")
+
+    world.result(add("hook")(world.start(schedulers=[Scheduler(hung := Pause())])))
+    world.wait(STALLED_S + CHECK_S + 1)
+    assert stalled()[0].startswith("stalled scheduler: a change waits for 'scheduler',")
+    hung.end()
+    world.wait(CHECK_S + 1)
+    assert stalled() is None
