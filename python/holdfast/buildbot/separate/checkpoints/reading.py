@@ -31,12 +31,14 @@ _REQUESTS = f"""select s.id, s.{", s.".join(_RESULT)}, r.{", r.".join(_REQUEST)}
     from buildsets s cross join buildrequests r on r.buildsetid = s.id where """
 # A report on a buildset compares each of its builds with the builder's previous result.
 _SIBLINGS = f"""select b.id, (select id from builds where builderid = b.builderid
-        and number < b.number and results != {RETRY} order by number desc limit 1)
+        and number < b.number and results != {RETRY} order by number desc limit 1),
+        b.complete_at, b.locks_duration_s
     from buildsets s cross join buildrequests r on r.buildsetid = s.id
     cross join builds b on b.buildrequestid = r.id where s.complete = 0"""
 _LAST = "(select {} from builds where builderid = b.id {} order by number desc limit 1)"
 _BUILDERS = f"""select name, id, {_LAST.format("number", "")}, {_LAST.format("id", "")},
     {_LAST.format("id", f"and results != {RETRY}")} from builders b"""
+_STATE = "select objectid, name, value_json from object_state where objectid in ({})"
 _WAITS = """select changeid, name, important from scheduler_changes
     cross join schedulers on id = schedulerid"""
 _HAS_OWN_BUILD = f"""select 1 from (
@@ -76,7 +78,12 @@ class _Reading:
     def all(self, debts: Debts) -> Checkpoint:
         now, run = self._now, self._tables.run
         self._requests("s.complete = 0")
-        self._builds.update(one for pair in run(_SIBLINGS) for one in pair)
+        for buildid, previous, complete_at, locks_s in run(_SIBLINGS):
+            self._builds.update((buildid, previous))
+            known = self._before.get(key := f"build/{buildid}")
+            # Nothing else changes in the entry of a running build.
+            if known and complete_at is None and known["row"]["locks_duration_s"] == locks_s:
+                now[key] = known
         for name, builderid, number, *last in run(_BUILDERS):
             now[f"builder/{name}"] = {"id": builderid, "number": number or 0}
             self._builds.update(last)
@@ -98,21 +105,24 @@ class _Reading:
 
     def _state(self, debts: Debts) -> None:
         run = self._tables.run
-        for objectid, name, kind in run("select id, name, class_name from objects"):
-            if (name, kind.rpartition(".")[2]) not in debts.objects:
-                continue
-            key = f"state/{kind}/{name}"
-            state = dict(
-                run("select name, value_json from object_state where objectid = ?", objectid)
-            )
+        objects = {
+            objectid: (name, f"state/{kind}/{name}", dict[str, str]())
+            for objectid, name, kind in run("select id, name, class_name from objects")
+            if (name, kind.rpartition(".")[2]) in debts.objects
+        }
+        for objectid, name, text in run(_STATE.format(",".join(map(str, objects)))):
+            objects[objectid][2][name] = text
+        for objectid, (name, key, state) in objects.items():
             for one in ("last_build", "lastTrigger") if name in debts.firing else ():
                 state[one] = self._before.get(key, {}).get(one, "null")
-            followed = {*json.loads(state.get("upstream_bsids", "[]"))}
+            followed = (
+                {*json.loads(state["upstream_bsids"])} if "upstream_bsids" in state else set()
+            )
             if followed := followed.union(debts.upstream.get(objectid, ())):
                 # A Dependent starts its builds in this order.
                 state["upstream_bsids"] = json.dumps(sorted(followed))
                 self._sets |= followed
-            trigger = json.loads(state.get("lastTrigger", "null"))
+            trigger = json.loads(state["lastTrigger"]) if "lastTrigger" in state else None
             self._builds.update(trigger[2:3] if isinstance(trigger, list) else ())
             self._now[key] = state
 

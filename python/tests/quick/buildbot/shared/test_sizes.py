@@ -1,5 +1,7 @@
 """A site with many schedulers or pollers keeps working, and the fence costs one statement."""
 
+# guarantee: large-sites
+
 from __future__ import annotations
 
 from buildbot.changes.base import ChangeSource
