@@ -163,6 +163,18 @@ groups:
           summary: Buildbot has no active master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
           help: Start a master. If the site is retired, run holdfast master forget --down.
 
+      - alert: HoldfastBuildbotStalled
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_stalls > 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A scheduler, the distributor or a reporter stands still in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Run holdfast status for its master. Read that master's twistd.log, and restart it.
+
       - alert: HoldfastBuildbotNoSpare
         expr: |
           max by (job, namespace, site) (

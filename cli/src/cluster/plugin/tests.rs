@@ -382,3 +382,15 @@ fn three_failed_polls_of_a_configured_source_give_a_warning() {
     assert!(!failing(LEASE, &numbered("s", 5), 3, "").0.contains("also"));
     assert!(failing(LEASE, &numbered("s", 6), 3, "").0.contains("polls also fail for s005\n"));
 }
+
+// guarantee: stalls-are-reported
+#[test]
+fn stall_is_a_warning_while_its_master_is_alive() {
+    let said = |lease| {
+        let stalled = json!({ "layout": "separate", "stalled": ["stalled scheduler: a\nb", 7] });
+        let other = master("b", LEASE, Some(json!({ "layout": "separate" })));
+        status_text(&report(vec![master("a", lease, Some(stalled)), other], &[], Polls::new()))
+    };
+    assert!(said(LEASE).contains("warning: stalled scheduler: a\\nb, on a\n"), "{}", said(LEASE));
+    assert!(!said(None).contains("stalled"));
+}

@@ -75,6 +75,8 @@ pub(crate) struct Status {
     pub(super) drain: Option<Drain>,
     /// Sentences about the build requests that wait for another master.
     pub(super) held: Vec<String>,
+    /// A sentence for each kind of work that stands still: schedulers, the distributor, reporters.
+    pub(super) stalled: Vec<String>,
 }
 
 /// Sorted names of a master's services.
@@ -196,6 +198,7 @@ impl Status {
             only_forces: record["is_scheduling"] == false,
             drain: Drain::parse(&record["drain"]),
             held: sentences(&record["held"]),
+            stalled: sentences(&record["stalled"]),
         }
     }
 }

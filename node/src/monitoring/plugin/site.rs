@@ -39,6 +39,8 @@ pub struct Site {
     pub polls_overdue: usize,
     /// How many changes the schedulers have skipped.
     pub skipped: usize,
+    /// The stalls that the live masters report: the master's name, and its sentence.
+    pub(crate) stalls: Vec<(String, String)>,
     pub(super) failing: BTreeMap<String, Failing>,
     /// Whether the masters have listed all change sources that they configure.
     knows_all_sources: bool,
@@ -177,6 +179,7 @@ impl<'a> Members<'a> {
             polls_overdue: pollers.filter(|master| alive.contains(master)).count(),
             skipped: super::skipped(self.alive.iter().map(|(report, _)| *report))
                 .map_or(0, |it| it.count as usize),
+            stalls: self.stalls().collect(),
             failing: self.alive.iter().flat_map(|(report, _)| report.failing.clone()).collect(),
             knows_all_sources: self.all().all(|(_, it)| {
                 SOURCES(&it.configured).is_some_and(|names| names.len() < NAMES_MAX)
@@ -193,6 +196,12 @@ impl<'a> Members<'a> {
     fn alive_where(&self, is_meant: impl Fn(&Status) -> bool) -> Vec<String> {
         let meant = self.alive.iter().filter(|(_, status)| is_meant(status));
         meant.map(|(report, _)| report.name.clone()).collect()
+    }
+
+    fn stalls(&self) -> impl Iterator<Item = (String, String)> {
+        self.alive.iter().flat_map(|(report, status)| {
+            status.stalled.iter().map(|sentence| (report.name.clone(), sentence.clone()))
+        })
     }
 
     fn role_holder(&self) -> Option<&'a Status> {

@@ -30,7 +30,8 @@ impl Site {
                 help: "start a master, or read its twistd.log. If the site is retired: holdfast master forget --down",
             }];
         }
-        let mut warnings = vec![
+        let mut warnings: Vec<_> = self.stalls.iter().take(WARNINGS_MAX).map(stalled).collect();
+        warnings.extend([
             unowned("unowned-schedulers", "scheduler", &self.schedulers),
             unowned("unowned-changesources", "change source", &self.sources),
             Warning {
@@ -58,7 +59,7 @@ impl Site {
                 names: self.competing.clone(),
                 help: "set standby=True there, or remove them from that master's configuration",
             },
-        ];
+        ]);
         warnings.extend(self.failing_polls());
         warnings.retain(|warning| !warning.names.is_empty());
         warnings
@@ -77,6 +78,15 @@ impl Site {
             names,
             help: "read the master's twistd.log, and check the repository and the poller's directory",
         })
+    }
+}
+
+fn stalled((master, sentence): &(String, String)) -> Warning {
+    Warning {
+        check: "stalled",
+        what: format!("{sentence}, on"),
+        names: vec![master.clone()],
+        help: "read that master's twistd.log, and restart the master",
     }
 }
 

@@ -29,5 +29,6 @@ pub(super) fn write(sites: &[(String, Site)], page: &mut Page<'_>) -> fmt::Resul
     gauge("polls_failing", "Change sources whose last three polls have failed", |it| {
         it.polls_failing().count()
     })?;
+    gauge("stalls", "Kinds of work that stand still on a live master", |it| it.stalls.len())?;
     gauge("skipped_changes", "Changes that schedulers have skipped", |it| it.skipped)
 }
