@@ -83,7 +83,9 @@ class Holdfast(BuildbotService, Plugin):
         everywhere: the names of the services that also run on a standby. It also takes schedulers,
             change sources and reporters that have their own ``startService``.
         preferred: with ``standby=True`` and a database for each master, the name of the master that
-            gets the role back when no build runs. None: the site's first master. False: no master.
+            gets the role back when no build runs, if it has the same configuration as the active
+            master. None: the site's first master, while it has its original database. False: no
+            master.
     """
 
     name = "Holdfast"
