@@ -142,10 +142,12 @@ class Runtime:
             # A session belongs to the credential that opened it.
             self._token_changes = self.pool.token_changes
             self.sessions.take()
-        session = await self.sessions.current(deadline)
-        self._check(cluster)
-        until = deadline.at_most(session.call_seconds_max)
-        seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
+        seq = None
+        while seq is None:
+            session = await self.sessions.current(deadline)
+            self._check(cluster)
+            until = deadline.at_most(session.call_seconds_max)
+            seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
         return Pending(self, call, request, seq, deadline.remaining())
 
     async def write_attempts(

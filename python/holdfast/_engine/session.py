@@ -19,7 +19,7 @@ Invariants:
   faster than ours by more than the margin.
 - A session's writes go only to the cluster that opened it. After the client switches clusters,
   writes begin in a new session.
-- A write is never moved to another session, and a session never crosses a fork.
+- A numbered write is never moved to another session, and a session never crosses a fork.
 - Only the loop's thread uses a session.
 """
 
@@ -120,6 +120,7 @@ class Sessions:
         """Stops using this session, if it is the current one, and lets it expire."""
         if self._current is session:
             self._current = None
+        session.mark_gone()
 
     def _usable(self) -> Session | None:
         session = self._current
@@ -220,11 +221,14 @@ class Session:
             self._is_being_kept = False
 
     def mark_gone(self) -> None:
-        """No further write begins in this session."""
+        """No further write begins in this session. Wakes the writes that wait for a seq."""
         self._is_gone = True
+        for waiting in (self._waiting_renewals, self._waiting):
+            while waiting:
+                task.settle(waiting.popleft(), None)
 
-    async def allot(self, deadline: Deadline, *, is_renewal: bool = False) -> Seq:
-        """Allocates the seq of a new write.
+    async def allot(self, deadline: Deadline, *, is_renewal: bool = False) -> Seq | None:
+        """Allocates the seq of a new write. None means that the write needs another session.
 
         Waits while too many writes are undecided and, except for a renewal, until the session
         :attr:`is_in_order`.
@@ -233,6 +237,8 @@ class Session:
             NotApplied: it was still waiting at the deadline.
         """
         while not self._has_room(is_renewal=is_renewal):
+            if self._is_gone:
+                return None
             moved: Future[None] = Future()
             (self._waiting_renewals if is_renewal else self._waiting).append(moved)
             try:

@@ -13,7 +13,9 @@ from holdfast._engine import boottime, loop, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
 from holdfast._engine.session import UNDECIDED_MAX, Session
+from holdfast._wire import calls
 from holdfast._wire.common_pb2 import WriteContext
+from holdfast._wire.state_pb2 import SetStateRequest
 from tests.support.scale import HANG
 
 
@@ -90,6 +92,25 @@ def test_place_of_one_that_stopped_waiting_goes_to_the_next(session):
     assert impatient.cancel()
     loop.here().call_soon(lambda: held[0].decide(was_carried_out=True))
     assert patient.result(HANG).number == UNDECIDED_MAX + 1
+
+
+@pytest.mark.parametrize("obstacle", ["abandoned write", "full window"])
+def test_write_behind_an_uncertain_one_goes_on_in_a_new_session(client, object_id, obstacle):
+    sessions = client.engine.runtime.sessions
+    session = sessions._current
+    uncertain, *later = (_allot(session) for _ in range(UNDECIDED_MAX - 1))
+    if obstacle == "full window":
+        _allot(session)
+    else:
+        later[0].give_up()
+    request = SetStateRequest(namespace=client.namespace, object_id=object_id, name="key")
+    writing = client.engine.write(calls.SET_STATE, request)
+    task.start(task.sleep(0)).result(HANG)  # Coroutines start in order.
+    assert session._waiting
+    loop.here().call_soon(lambda: sessions.leave(session))
+    assert writing.result(HANG).written
+    assert request.context.session_id != session.id
+    assert _context(session, uncertain).first_incomplete == uncertain.number
 
 
 def test_forgotten_write_is_given_up(session):
