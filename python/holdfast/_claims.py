@@ -12,14 +12,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections import deque
 from concurrent.futures import CancelledError, Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast import _ledger
 from holdfast._claim_watch import ClaimWatch
-from holdfast._engine import task
+from holdfast._engine import loop, task
 from holdfast._engine.life import pause
+from holdfast._groups import Groups
 from holdfast._wire import calls
 from holdfast._wire import changesources_pb2 as wire
 from holdfast.changesources import ChangeSources, Fence
@@ -48,6 +50,9 @@ T = TypeVar("T")
 
 _NO_SOURCE = (NotFound, BadRequest)
 """The refusals of an id that names no change source."""
+_BACKGROUND_CALLS_MAX = 128
+"""Most concurrent calls of clean-ups: half of a connection's pipeline. A call that finds the
+pipeline full needs a separate stream, which costs several times as much."""
 
 
 class Claims:
@@ -57,9 +62,12 @@ class Claims:
         self.holder = holder
         self.ledger = _ledger.Ledger()
         self.watch = ClaimWatch(holder, context)
+        self._groups = Groups()
         # The change sources with a clean-up, and whether it needs another round.
         self._leaving: dict[int, bool] = {}
         self._running: set[Future[None]] = set()
+        self._background_calls = 0
+        self._turns: deque[Future[None]] = deque()
         self._forget = _ledger.enrol(context, self)
         holder.life.lost.waiter().add_done_callback(lambda _: self._end())
 
@@ -284,11 +292,7 @@ class Claims:
         found = await sources.get(source)
         if found is None:
             return None, set()
-        group = {source}
-        if found.group is not None:
-            listed = await sources.list_changesources()
-            group.update(one.id for one in listed if one.group == found.group)
-        return self.watch.token_in(found), group
+        return self.watch.token_in(found), await self._groups.members(sources, found)
 
     async def _send_release(self, fence: Fence) -> bool:
         context, source = self.holder.context, fence.changesource_id
@@ -308,11 +312,24 @@ class Claims:
         """Repeats a call until it is answered. Refusals, as of a credential, may pass too."""
         while True:
             try:
-                return await attempt()
+                return await self._in_turn(attempt)
             except _NO_SOURCE:
                 raise
             except HoldfastError as error:
                 await self._pause_after(error)
+
+    async def _in_turn(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        # No turn is lost to a cancelled waiter: the end of the lease cancels them all.
+        while self._background_calls >= _BACKGROUND_CALLS_MAX:
+            self._turns.append(Future())
+            await task.wait(self._turns[-1])
+        self._background_calls += 1
+        try:
+            return await attempt()
+        finally:
+            self._background_calls -= 1
+            if self._turns:
+                loop.here().call_soon(partial(task.settle, self._turns.popleft(), None))
 
     async def _pause_after(self, error: HoldfastError) -> None:
         log.debug("%s asks again: %s", self.holder.subject, error)

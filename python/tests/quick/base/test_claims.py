@@ -17,6 +17,7 @@ from holdfast._engine import loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.promise import Promise
 from holdfast._wire import calls
+from holdfast.changesources import ChangeSources
 from holdfast.instance import Instance
 from holdfast.lease import Loss
 from holdfast.watch import Watch
@@ -317,3 +318,56 @@ def test_unasked_grant_is_given_back_on_request(client, operator, lease, source)
     loop.here().call_soon(lease._core.claims.refuse_unasked)
     operator.changesources.claim(lease.lease.id, source)
     wait_until(lambda: token_of(client, source) is None, "it is given back")
+
+
+def test_clean_ups_share_a_listing_until_a_group_may_have_changed(
+    client, lease, rival, monkeypatch
+):
+    listings, list_all = [], ChangeSources.list_changesources
+
+    async def counted(sources, **filters):
+        listings.extend([] if filters else [sources])
+        return await list_all(sources, **filters)
+
+    def wait_for(source):
+        waiting = task.start(lease._core.claims.await_fence(source))
+        wait_until(lambda: queue_of(client, source), "it waits")
+        return waiting
+
+    monkeypatch.setattr(ChangeSources, "list_changesources", counted)
+    sources = [client.changesources.find_id(f"repo {nth}") for nth in range(4)]
+    for source in sources:
+        client.changesources.set_group(source, f"group {source}")
+    fences = [rival.await_claim(source) for source in sources]
+    for waiting in [wait_for(source) for source in sources]:
+        waiting.cancel()
+        wait_until_tidy(lease)
+    assert not any(queue_of(client, source) for source in sources)
+    assert len(listings) == 1
+
+    for fence in fences[:2]:
+        rival.release(fence)
+    client.changesources.set_group(sources[1], f"group {sources[0]}")
+    rival.await_claim(sources[0])
+    assert task.start(lease._core.claims._look(sources[0])).result(HANG)[1] == set(sources[:2])
+
+
+def test_clean_ups_beyond_the_limit_take_turns(client, lease, rival, monkeypatch):
+    monkeypatch.setattr("holdfast._claims._BACKGROUND_CALLS_MAX", 2)
+    claims = lease._core.claims
+    sources = [client.changesources.find_id(f"repo {nth}") for nth in range(5)]
+    for source in sources:
+        rival.claim(source)
+    waits = [task.start(claims.await_fence(source)) for source in sources]
+    wait_until(lambda: all(queue_of(client, source) for source in sources), "they wait")
+
+    async def begin_clean_ups():
+        for source in sources:
+            claims.leave(source)
+        return len(claims._turns)
+
+    assert task.start(begin_clean_ups()).result(HANG) == 3
+    for waiting in waits:
+        waiting.cancel()
+    wait_until_tidy(lease)
+    assert not any(queue_of(client, source) for source in sources)
