@@ -4,6 +4,7 @@ use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 
+use super::groups::Groups;
 use super::queue::{Asked, Grantable};
 use crate::api::{Awaited, Lease};
 use crate::base::Error;
@@ -56,13 +57,8 @@ impl Grantable for Source {
         client.change_sources().send_release(self.0, token).await
     }
 
-    async fn group(&self, client: &Client) -> Result<Vec<Resource>, Error> {
-        let (sources, mut members) = (client.change_sources(), vec![self.resource()]);
-        if let group @ Some(_) = sources.get(self.0).await?.and_then(|found| found.group) {
-            let all = sources.list(None, None).await?;
-            let others = all.iter().filter(|other| other.group == group && other.id != self.0);
-            members.extend(others.map(|other| Resource::Source(other.id)));
-        }
-        Ok(members)
+    async fn group(&self, client: &Client, groups: &Groups) -> Result<Vec<Resource>, Error> {
+        let others = groups.others(client, self.0).await?;
+        Ok(std::iter::once(self.0).chain(others).map(Resource::Source).collect())
     }
 }

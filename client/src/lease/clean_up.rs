@@ -90,5 +90,5 @@ async fn sharing_the_queue<T: Grantable>(held: &Held, wanted: &T) -> Result<Vec<
     if held.ledger.demand.is_empty() {
         return Ok(vec![wanted.resource()]);
     }
-    held.insist(|client| async move { wanted.group(&client).await }).await
+    held.insist(|client| async move { wanted.group(&client, &held.groups).await }).await
 }

@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 use super::claim::Source;
 use super::clean_up::Undo;
 use super::expiry::{Expiry, Loss, counted};
+use super::groups::Groups;
 use super::held_claim::HeldClaim;
 use super::lock_request::LockRequest;
 use super::queue::{self, Asked, Grantable};
@@ -160,6 +161,7 @@ impl LeaseHolder {
                                 client: client.with_linearizable_reads(),
                                 ledger: client.new_ledger(lease.master, cluster.clone()),
                                 cluster,
+                                groups: Groups::default(),
                                 renewer: own,
                                 lease,
                                 grace,
@@ -267,6 +269,9 @@ impl LeaseHolder {
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as `UNKNOWN_CHANGE_SOURCE`,
     /// `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
+    ///
+    /// Each wait uses a watch, and a client with its clones can have 1,024 watches on each node that it reaches. A
+    /// further wait is refused as `TOO_MANY_WATCHES`, and leaves the queue. For more waits, use another [`Client`].
     pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
         Ok(self.wait(&Source(change_source), Recipient::Caller).await?.0)
     }

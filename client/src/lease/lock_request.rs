@@ -8,6 +8,7 @@ use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 use tonic::Code;
 
+use super::groups::Groups;
 use super::queue::{Asked, Grantable, event_of_grant};
 use super::renewal::Held;
 use crate::api::{Grant, Lease, Slots};
@@ -187,7 +188,7 @@ impl Grantable for LockRequest {
         client.locks().release(&self.name, token).await
     }
 
-    async fn group(&self, _: &Client) -> Result<Vec<Resource>, Error> {
+    async fn group(&self, _: &Client, _: &Groups) -> Result<Vec<Resource>, Error> {
         Ok(vec![self.resource()])
     }
 }

@@ -3,7 +3,8 @@
 //! - A lease: `holder` is the handle, `renewal` renews the lease, and `expiry` tracks when it expires. `attach` ties a
 //!   lease to a connection if the lease has a grace period. `closing` ends a lease in the background. `queue` lets a
 //!   lease wait for a change source (`claim`) or a lock (`lock_request`).
-//!   `clean_up` undoes a request that was cancelled, and `exit` makes the last call when a runtime shuts down.
+//!   `clean_up` undoes a request that was cancelled, and asks `groups` which change sources share its queue.
+//!   `exit` makes the last call when a runtime shuts down.
 //! - A claim: `held_claim` is the handle, `audit` notices a move, and `release` frees the claim.
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
 //! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
@@ -16,6 +17,7 @@ mod closing;
 mod exclusive;
 mod exit;
 mod expiry;
+mod groups;
 mod held_claim;
 mod held_lock;
 mod holder;

@@ -11,6 +11,7 @@ use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 
+use super::groups::Groups;
 use super::renewal::{Held, is_passing, pause};
 use crate::api::{Lease, Watch};
 use crate::base::Error;
@@ -82,7 +83,11 @@ pub(super) trait Grantable: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Returns this resource, and all that share its queue and its grants.
-    fn group(&self, client: &Client) -> impl Future<Output = Result<Vec<Resource>, Error>> + Send;
+    fn group(
+        &self,
+        client: &Client,
+        groups: &Groups,
+    ) -> impl Future<Output = Result<Vec<Resource>, Error>> + Send;
 }
 
 /// Waits for a grant, and enters it in the ledger. The lease stays queued if the future is dropped.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tonic::Code;
 
 use super::expiry::{Expiry, Loss, counted};
+use super::groups::Groups;
 use crate::api::{Instance, Lease, LockFence, Renewal, WithLock};
 use crate::base::{Applied, BootTime, Error};
 use crate::engine::{Client, ClusterId, Ledger, Resource};
@@ -53,6 +54,7 @@ pub(super) struct Held {
     /// Whether the cluster has confirmed that the lease is closed.
     pub(super) is_closed: AtomicBool,
     pub(super) ledger: Arc<Ledger>,
+    pub(super) groups: Groups,
     /// The runtime of the lease's tasks. It is stored because a `drop` may run on a thread without a runtime.
     pub(super) runtime: Handle,
     /// Keeps the instance's secret file locked while the lease is held. Otherwise another program could use the secret
