@@ -11,8 +11,8 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// change them as needed.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// The nodes to contact first, as `host:port`. One reachable node is enough, because the answers tell the client
-    /// about the other nodes and the leader.
+    /// The nodes to contact first, as `host:port`. One reachable node is enough, because the client learns the others
+    /// from it, if it can reach the addresses that they advertise.
     pub endpoints: Vec<String>,
     /// Namespace of every call, 1 to 1024 bytes. Empty means `default`. If the credential is limited to a single
     /// namespace, both an empty name and `default` mean that namespace.

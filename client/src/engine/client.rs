@@ -31,6 +31,12 @@ const WARNED_MAX: usize = 256;
 /// that opened it, and is replaced when that runtime has ended, so a static client can serve many tests. A runtime that
 /// still exists must keep running, and a lease is renewed only by the runtime that opened it.
 ///
+/// # Endpoints
+///
+/// From its first answer on, the client asks a node for the members every 5 s, in the background. It uses a learned
+/// address once its cluster has answered there, and forgets removed nodes. Calls try the leader, then the configured
+/// endpoints, then the learned ones.
+///
 /// # Calls
 ///
 /// Every call is tried on all endpoints, the leader first, until a node answers or the time-out passes. Reads are
@@ -106,7 +112,7 @@ impl Client {
         let namespace = Arc::from(own.filter(|_| is_unnamed).unwrap_or(&config.namespace));
         let call_timeout = config.call_timeout;
         let sessions = Sessions::new(config.session_idle, None);
-        let pool = Arc::new(Pool::new(Arc::new(config), credential));
+        let pool = Pool::new(Arc::new(config), credential);
         let shared = Shared::new(pool, sessions, Arc::default());
         Client { shared, namespace, call_timeout, reads_locally: false }
     }
@@ -206,7 +212,7 @@ impl Client {
 
     /// Moves the session to a new client, for use on another tokio runtime. The new client talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
-        let pool = Arc::new(self.shared.pool.reconnected(cluster));
+        let pool = self.shared.pool.reconnected(cluster);
         let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
         Client { shared: Shared::new(pool, sessions, Arc::default()), ..self.clone() }
     }
@@ -233,6 +239,12 @@ impl Client {
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.shared.pool.addresses()
+    }
+
+    /// The endpoints to pass on to another program: the configured ones, then the learned ones at which the cluster has
+    /// answered. Right after the client's first call, waits a few round trips for those answers, at most 500 ms.
+    pub async fn confirmed_endpoints(&self) -> Vec<String> {
+        self.shared.pool.settled_addresses().await
     }
 
     /// Waits until the cluster has freed all dropped locks and claims, then ends the client's sessions. Without

@@ -119,6 +119,12 @@ impl Endpoint {
         self.target.as_ref().err().map(String::as_str)
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        let state = locked(&self.state);
+        matches!(state.slot, Slot::Connected(_))
+            && !state.runtime.as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
+
     /// Returns the open connection, or opens one within the connect time-out.
     pub(crate) async fn connection(&self) -> Result<Connection, Answer> {
         let connecting = {

@@ -53,7 +53,7 @@ struct Peaks {
 
 impl Latencies {
     /// Returns the highest recent latency of `class` (reads or writes). If it was never measured, uses the other class.
-    fn peak(&self, class: Class) -> Option<Duration> {
+    pub(super) fn peak(&self, class: Class) -> Option<Duration> {
         let peaks = locked(&self.peaks);
         match class {
             Class::Read => peaks.read.or(peaks.write),

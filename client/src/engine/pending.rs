@@ -66,13 +66,21 @@ impl<W: Write> Pending<W> {
 
     /// Like [`Pending::begin`], but an abandoned write may be applied after this one.
     pub(crate) async fn begin_in(
-        session: Arc<Session>,
+        mut session: Arc<Session>,
         client: &Client,
         request: W,
         deadline: Deadline,
     ) -> Result<Pending<W>, Error> {
-        let has_numbers = client.pool().cluster_of(&request)?.is_some();
-        let seq = session.allot(deadline.at_most(session.call_timeout_max())).await?;
+        let (has_numbers, seq) = loop {
+            let has_numbers = client.pool().cluster_of(&request)?.is_some();
+            tokio::select! {
+                biased;
+                seq = session.allot(deadline.at_most(session.call_timeout_max())) => break (has_numbers, seq?),
+                // An uncertain commit may keep the window of this session full for good.
+                () = session.gone() => {}
+            }
+            session = Box::pin(client.session(deadline)).await?;
+        };
         let client = client.clone();
         Ok(Pending { client, request, session, has_numbers, seq: Some(seq), may_have_left: false })
     }

@@ -1,11 +1,14 @@
 //! The endpoints of one cluster, and which of them to ask next.
 //!
 //! Invariants:
+//! - Calls use a learned address, even the leader's, only after `discovery` has confirmed it.
+//! - Only a node that knows a leader of the newest term can make the pool forget a member.
 //! - An answer may name the leader. The pool ignores that hint if it already has a hint from a newer Raft term.
 //! - Answers from any cluster other than the client's (`cluster_id`) are discarded, because sessions, ids and revisions
 //!   are valid in one cluster only.
 
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
@@ -16,8 +19,9 @@ use super::cluster_id::check::EndpointCheck;
 use super::cluster_id::numbers::Numbered;
 use super::cluster_id::tracker::{Heard, Tracker, other_cluster};
 use super::credential::Credential;
+use super::discovery::Discovery;
 use super::endpoint::Endpoint;
-use super::hedge::Latencies;
+use super::hedge::{Class, Latencies};
 use super::retry::Attempts;
 use crate::base::{ClientConfig, Error, Header, locked};
 
@@ -27,6 +31,8 @@ const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Pool {
+    /// For the tasks of `discovery`.
+    this: Weak<Pool>,
     config: Arc<ClientConfig>,
     // A std lock, held to scan a few endpoints and never across an await.
     known: Mutex<Known>,
@@ -43,31 +49,48 @@ struct Known {
     leader_term: u64,
     /// The address of the node that last executed a call.
     last_good: Option<Arc<str>>,
+    /// The addresses that the members advertise, confirmed or not.
+    members: BTreeSet<Arc<str>>,
+    /// The configured addresses of former members.
+    removed: BTreeSet<Arc<str>>,
     tracker: Tracker,
+    /// Runs from the first answer of the client's cluster.
+    discovery: Option<Discovery>,
+}
+
+/// The classes of endpoints, in the order to try them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    LeaderOrConfigured,
+    Learned,
+    /// A configured endpoint whose node has left the cluster.
+    Removed,
 }
 
 impl Pool {
-    pub(crate) fn new(config: Arc<ClientConfig>, credential: Option<Credential>) -> Pool {
+    pub(crate) fn new(config: Arc<ClientConfig>, credential: Option<Credential>) -> Arc<Pool> {
         let mut known = Known { credential, ..Known::default() };
         for address in &config.endpoints {
             known.add(address, false, &config);
         }
-        Pool {
+        Arc::new_cyclic(|this| Pool {
+            this: this.clone(),
             config,
             known: Mutex::new(known),
             check: EndpointCheck::default(),
             latencies: Latencies::default(),
-        }
+        })
     }
 
     /// Returns a new pool that has the same endpoints, has no connections yet, and talks only to `cluster`.
-    pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Pool {
+    pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Arc<Pool> {
         let pool = Pool::new(self.config.clone(), self.credential());
         let mut known = locked(&pool.known);
         known.tracker = Tracker::at(cluster);
         for endpoint in self.in_order() {
             let address = known.add(endpoint.address(), true, &self.config);
-            known.last_good.get_or_insert(address);
+            // The best endpoint stays first until a node names the leader.
+            known.leader.get_or_insert(address);
         }
         drop(known);
         pool
@@ -85,8 +108,8 @@ impl Pool {
         locked(&self.known).credential.clone()
     }
 
-    /// Returns all endpoints in the order to try them: the leader, the node that last executed a call, then the others
-    /// as configured. Recently failed endpoints come last.
+    /// Returns all endpoints in the order to try them: the leader, then the others by [`Rank`]. Within a rank, the node
+    /// that last executed a call is first. Recently failed endpoints come last.
     pub(crate) fn in_order(&self) -> Vec<Arc<Endpoint>> {
         let known = locked(&self.known);
         let mut endpoints = known.endpoints.clone();
@@ -94,9 +117,14 @@ impl Pool {
             name.as_ref().is_some_and(|name| name == endpoint.address())
         };
         endpoints.sort_by_cached_key(|endpoint| {
-            (endpoint.is_avoided(), !is(&known.leader, endpoint), !is(&known.last_good, endpoint))
+            let (leads, was_last) = (is(&known.leader, endpoint), is(&known.last_good, endpoint));
+            (endpoint.is_avoided(), !leads, known.rank(endpoint), !was_last)
         });
         endpoints
+    }
+
+    pub(crate) fn rank(&self, endpoint: &Endpoint) -> Rank {
+        locked(&self.known).rank(endpoint)
     }
 
     /// If every endpoint is misconfigured, returns their errors. Returns `None` if at least one endpoint is usable.
@@ -112,18 +140,29 @@ impl Pool {
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
         let present =
             locked(&self.known).endpoints.iter().find(|e| &**e.address() == address).cloned();
-        present.unwrap_or_else(|| {
-            Arc::new(Endpoint::new(address.into(), true, &self.config, self.credential()))
-        })
+        present.unwrap_or_else(|| Arc::new(self.temporary(address)))
     }
 
-    /// Returns the addresses of all endpoints: the configured ones, and those learned from answers.
+    /// Returns an endpoint that is not in the pool. Dropping it closes its connection.
+    pub(super) fn temporary(&self, address: &str) -> Endpoint {
+        Endpoint::new(address.into(), true, &self.config, self.credential())
+    }
+
+    /// Returns the addresses of all endpoints, and the leader's even if it is not confirmed.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        locked(&self.known)
-            .endpoints
-            .iter()
-            .map(|endpoint| endpoint.address().to_string())
-            .collect()
+        let known = locked(&self.known);
+        let leader = known.leader.iter().filter(|leader| !known.has(leader));
+        known.endpoints.iter().map(|e| e.address()).chain(leader).map(|a| a.to_string()).collect()
+    }
+
+    /// Returns the addresses of all endpoints, once the first probes have had time to answer.
+    pub(crate) async fn settled_addresses(&self) -> Vec<String> {
+        let latency = self.latencies.peak(Class::Read).unwrap_or_default();
+        let settled = locked(&self.known).discovery.as_ref().map(|it| it.settled(latency));
+        if let Some(settled) = settled {
+            settled.await;
+        }
+        locked(&self.known).endpoints.iter().map(|e| e.address().to_string()).collect()
     }
 
     pub(crate) fn configured(&self) -> Vec<Arc<Endpoint>> {
@@ -147,7 +186,9 @@ impl Pool {
 
     /// Forgets the client's cluster, so that the next answer determines the cluster again.
     pub(crate) fn forget_cluster(&self) {
-        locked(&self.known).tracker.forget();
+        let mut known = locked(&self.known);
+        known.tracker.forget();
+        known.forget_members();
     }
 
     /// Whether it is certain that the configured endpoints belong to one cluster.
@@ -226,23 +267,129 @@ impl Pool {
         if has_answered {
             known.last_good = Some(from.address().clone());
         }
-        let is_news = header.term >= known.leader_term;
-        if is_news && !header.leader_endpoint.is_empty() {
-            let leader = known.add(&header.leader_endpoint, true, &self.config);
-            known.leader = Some(leader);
-            known.leader_term = header.term;
+        known.note_leader(header);
+        if known.discovery.as_ref().is_none_or(Discovery::has_ended)
+            && let Some(cluster) = known.tracker.present().cloned()
+        {
+            known.discovery = Some(Discovery::start(self.this.clone(), cluster));
+            known.probe(None);
         }
         Ok(())
+    }
+
+    /// Records the leader that a header names, unless the header is outdated or from another cluster.
+    pub(crate) fn note_leader(&self, header: &Header) {
+        locked(&self.known).note_leader(header);
+    }
+
+    /// Asks for the members in the background, because they may have changed.
+    pub(crate) fn refresh(&self) {
+        locked(&self.known).refresh();
+    }
+
+    /// Records a node's list of members. Returns whether that node is up to date.
+    pub(super) fn note_members(&self, listed: &proto::ListMembersResponse) -> bool {
+        let header = listed.header.as_ref().map(Header::from).unwrap_or_default();
+        let mut known = locked(&self.known);
+        if !known.uses(&header.cluster_id) {
+            return false;
+        }
+        known.note_leader(&header);
+        let members = listed.members.iter().take(ENDPOINTS_MAX);
+        let members = members.map(|member| Arc::<str>::from(member.client_endpoint.as_str()));
+        let is_current = header.leader_id != 0 && header.term >= known.leader_term;
+        if is_current {
+            known.replace_members(members.collect());
+        } else if known.members.len() < ENDPOINTS_MAX {
+            known.members.extend(members);
+        }
+        known.probe(None);
+        is_current
+    }
+
+    /// Lets calls use an address at which `cluster` has answered.
+    pub(super) fn note_confirmed(&self, address: &str, cluster: &str) {
+        let mut known = locked(&self.known);
+        if known.uses(cluster) {
+            known.add(address, true, &self.config);
+        }
     }
 }
 
 impl Known {
+    fn uses(&self, cluster: &str) -> bool {
+        self.tracker.present().is_some_and(|present| **present == *cluster)
+    }
+
+    fn has(&self, address: &str) -> bool {
+        self.endpoints.iter().any(|endpoint| **endpoint.address() == *address)
+    }
+
+    fn rank(&self, endpoint: &Endpoint) -> Rank {
+        match endpoint.address() {
+            address if self.leader.as_ref() == Some(address) => Rank::LeaderOrConfigured,
+            address if self.removed.contains(address) => Rank::Removed,
+            _ if endpoint.is_learned() => Rank::Learned,
+            _ => Rank::LeaderOrConfigured,
+        }
+    }
+
+    fn note_leader(&mut self, header: &Header) {
+        let named = header.leader_endpoint.as_str();
+        let is_news = header.term > self.leader_term
+            || (header.term == self.leader_term && self.leader.as_deref() != Some(named));
+        if is_news && !named.is_empty() && self.uses(&header.cluster_id) {
+            (self.leader, self.leader_term) = (Some(named.into()), header.term);
+            self.probe(Some(named));
+            self.refresh();
+        }
+    }
+
+    fn replace_members(&mut self, members: BTreeSet<Arc<str>>) {
+        let before = std::mem::replace(&mut self.members, members);
+        self.endpoints.retain(|endpoint| {
+            let address = endpoint.address();
+            if self.members.contains(address) {
+                self.removed.remove(address);
+            } else if endpoint.is_learned() {
+                return self.leader.as_ref() == Some(address);
+            } else if before.contains(address) {
+                self.removed.insert(address.clone());
+            }
+            true
+        });
+    }
+
+    /// Forgets the nodes of the cluster that the client has just left.
+    fn forget_members(&mut self) {
+        (self.leader, self.leader_term, self.last_good, self.discovery) = (None, 0, None, None);
+        self.members.clear();
+        self.removed.clear();
+        let present = self.tracker.present();
+        let is_ours = |endpoint: &Endpoint| endpoint.cluster().is_some_and(|c| present == Some(&c));
+        self.endpoints.retain(|endpoint| !endpoint.is_learned() || is_ours(endpoint));
+    }
+
+    fn refresh(&self) {
+        if let Some(discovery) = &self.discovery {
+            discovery.refresh();
+        }
+    }
+
+    fn probe(&mut self, urgent: Option<&str>) {
+        let named = self.members.iter().chain(&self.leader);
+        let unconfirmed = named.filter(|address| !self.has(address)).cloned().collect();
+        if let Some(discovery) = &mut self.discovery {
+            discovery.probe(unconfirmed, urgent);
+        }
+    }
+
     /// Records which cluster answered. Fails if that cluster is not the client's cluster.
     fn hear(&mut self, from: &Endpoint, cluster: &str) -> Result<(), String> {
         match self.tracker.hear(cluster, from, &self.endpoints) {
             Heard::Ours => {}
             Heard::ChangedOver => {
-                (self.leader, self.leader_term, self.last_good) = (None, 0, None);
+                self.forget_members();
                 for endpoint in &self.endpoints {
                     if let Some(present) = self.tracker.present()
                         && endpoint.cluster().as_ref() == Some(present)

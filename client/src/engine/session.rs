@@ -122,6 +122,8 @@ pub(crate) struct Session {
     is_being_kept: AtomicBool,
     /// Set once the cluster reports that it does not know the session, or the client leaves the session.
     is_gone: AtomicBool,
+    /// Notified when `is_gone` is set.
+    went: Notify,
     permits: Arc<Semaphore>,
     // A std lock: held for an insert or a removal, never across an await.
     window: Mutex<Window>,
@@ -158,6 +160,7 @@ impl Session {
             used: Mutex::new(used),
             is_being_kept: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
+            went: Notify::new(),
             permits: Arc::new(Semaphore::new(PERMITS)),
             window: Mutex::new(Window { next: 1, open: BTreeMap::new(), strays_below: 0 }),
             moved: Notify::new(),
@@ -292,6 +295,15 @@ impl Session {
     /// Prevents new writes from using this session.
     pub(crate) fn mark_gone(&self) {
         self.is_gone.store(true, Ordering::Release);
+        self.went.notify_waiters();
+    }
+
+    /// Completes once new writes need another session.
+    pub(crate) async fn gone(&self) {
+        let went = self.went.notified();
+        if !self.is_gone.load(Ordering::Acquire) {
+            went.await;
+        }
     }
 }
 
@@ -492,7 +504,7 @@ mod tests {
     // guarantee: exactly-once
     #[tokio::test]
     async fn old_session_is_not_used_for_a_new_write() {
-        let pool = Arc::new(Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None));
+        let pool = Pool::new(Arc::new(ClientConfig::new(Vec::<String>::new())), None);
         let sessions = Sessions::new(600 * SECOND, None);
         let began = BootTime::now();
         let session = Arc::new(Session::new(7, None, 600 * SECOND, began));

@@ -239,3 +239,25 @@ async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     assert!(numbers(&node).iter().all(|number| *number == (100, 1)));
     Ok(())
 }
+
+#[tokio::test]
+async fn write_257_goes_on_when_the_commit_ahead_becomes_uncertain() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    node.on("commit", [Action::Hang]);
+    let client = client(&[&node]);
+    let (mut x, state) = (changed(&client, 7).await?, client.state());
+    let mut last = Box::pin(state.set(1, "key", "last"));
+    let fill_window = async {
+        node.await_seen("commit", 1).await;
+        futures::future::try_join_all((0..255).map(|_| state.set(1, "key", "value"))).await?;
+        assert!(futures::poll!(&mut last).is_pending());
+        Ok::<_, Error>(())
+    };
+    tokio::select! {
+        ended = x.commit() => panic!("{ended:?}"),
+        filled = fill_window => filled?,
+    }
+    in_time(last).await?;
+    assert_eq!(node.seen("set_state")[255].number(), (101, 1));
+    Ok(())
+}

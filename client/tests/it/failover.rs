@@ -6,7 +6,8 @@ use holdfast_client::Error;
 use holdfast_proto::v1;
 
 use crate::fake::{
-    Action, Gate, Node, SHORT, client, client_of, closed_address, hedging_client, in_time,
+    Action, Gate, Node, SHORT, await_known, client, client_of, closed_address, hedging_client,
+    in_time,
 };
 
 // guarantee: any-node-serves
@@ -18,6 +19,7 @@ async fn leader_hint_of_a_response_is_followed() -> Result<(), Error> {
     let client = client(&[&follower]);
     client.state().get(1, "first").await?;
     assert_eq!(client.endpoints(), [follower.address.clone(), leader.address.clone()]);
+    await_known(&client, &[&follower, &leader]).await;
     client.state().get(1, "second").await?;
     assert_eq!(follower.seen("get_state").len(), 1);
     assert_eq!(leader.seen("get_state")[0].request::<v1::GetStateRequest>().name, "second");
@@ -47,6 +49,7 @@ async fn hint_of_an_older_term_is_passed_over() -> Result<(), Error> {
     let client = client(&[&one]);
     for name in ["a", "b", "c"] {
         client.state().get(1, name).await?;
+        await_known(&client, &[&one, &new]).await;
     }
     assert_eq!(one.seen("get_state").len(), 1);
     assert_eq!(new.seen("get_state").len(), 2);

@@ -15,7 +15,7 @@ use crate::fake::{Action, Gate, Node, Seen, client, in_time};
 
 const TTL: Duration = Duration::from_secs(2);
 
-async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
+pub(crate) async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
     match in_time(LeaseHolder::open(client, "master-a", &Instance::random(), ttl)).await? {
         Opened::Granted(holder) => Ok(holder),
         Opened::HeldBy(other) => panic!("held by {other:?}"),
@@ -164,6 +164,7 @@ async fn claims_and_close_go_through_while_the_lease_lives() -> Result<(), Error
     assert_eq!(holder.claim(3).await?, Claimed::Granted { token: 9 });
     assert_eq!(holder.close().await?, 2);
     assert_eq!(node.seen("close_lease").len(), 1);
+    assert_eq!(node.seen("close_session").len(), 1, "a master's session ends with its lease");
     Ok(())
 }
 
@@ -244,6 +245,34 @@ async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Err
     std::thread::sleep(TTL);
     drop(holder);
     assert_eq!(losses(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn refused_claim_tells_of_the_end_of_the_lease() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    node.on("claim", [node.refusal(Code::FailedPrecondition, "LEASE_LOST")]);
+    let holder = open(&client(&[&node]), Duration::from_secs(3600)).await?;
+    let error = holder.claim(3).await.expect_err("refused");
+    assert!(matches!(error, Error::LeaseLost { applied: Applied::No, .. }), "{error:?}");
+    assert!(!holder.is_live());
+    Ok(())
+}
+
+// The cluster may apply the renewal, and so shorten the lease, even if its answer never arrives.
+#[tokio::test]
+async fn renewal_for_the_grace_counts_before_it_is_sent() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    let stopping = node.refusal(Code::Unavailable, "SHUTTING_DOWN");
+    node.script(move |seen| match seen.call {
+        "attach_lease" => stopping.clone(),
+        "keep_alive" => Action::Hang,
+        _ => Action::Grant,
+    });
+    let grace = Duration::from_secs(600);
+    let holder = LeaseHolder::open_for_locks(&client(&[&node]), 6 * grace, grace).await?;
+    node.await_seen("keep_alive", 1).await;
+    assert!(holder.lost_at() < BootTime::now() + grace);
     Ok(())
 }
 

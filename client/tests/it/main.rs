@@ -1,6 +1,7 @@
 //! Tests of the client against scripted fake nodes, with one file for each guarantee.
 
 mod commits;
+mod discovery;
 mod failover;
 mod fake;
 mod leases;
@@ -16,3 +17,5 @@ mod scale;
 mod sessions;
 mod uploads;
 mod vectors;
+mod waits;
+mod watches;

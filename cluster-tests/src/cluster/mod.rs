@@ -338,7 +338,7 @@ impl Cluster {
     }
 
     /// Creates a client that is given only the endpoint of node `index`. Unless [`Options::hide_endpoints`] is set, the
-    /// client still learns the leader's endpoint.
+    /// client still learns the other nodes.
     #[must_use]
     pub fn client_only(&self, index: usize) -> Client {
         let endpoint = self.endpoint(index);

@@ -1,5 +1,6 @@
 //! A watch that reports each time a slot of a lock is granted or released.
 
+use futures::stream::BoxStream;
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
@@ -55,12 +56,21 @@ impl LockWatch {
     /// The same errors as [`Watch::next`].
     pub async fn next(&mut self) -> Result<LockChange, Error> {
         loop {
-            let proto::WatchEvent { revision, event } = self.0.next_event().await?;
-            if let Some(Event::LockChanged(changed)) = event {
-                let proto::LockChanged { name, slot, lease_id, token } = changed;
-                let holder = (token != 0).then_some((lease_id, token));
-                return Ok(LockChange { revision, name, slot, holder });
+            if let Some(change) = lock_change(self.0.next_event().await?) {
+                return Ok(change);
             }
         }
     }
+
+    /// See [`Watch::into_stream`].
+    #[must_use]
+    pub fn into_stream(self) -> BoxStream<'static, Result<LockChange, Error>> {
+        self.0.into_stream_of(lock_change)
+    }
+}
+
+fn lock_change(proto::WatchEvent { revision, event }: proto::WatchEvent) -> Option<LockChange> {
+    let Some(Event::LockChanged(changed)) = event else { return None };
+    let proto::LockChanged { name, slot, lease_id, token } = changed;
+    Some(LockChange { revision, name, slot, holder: (token != 0).then_some((lease_id, token)) })
 }

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{self, BoxStream, StreamExt as _};
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -39,7 +40,7 @@ pub struct WatchOptions {
     pub filters: Vec<WatchFilter>,
 }
 
-/// A stream of changes. Dropping it ends the watch.
+/// The changes in a namespace, read with [`Watch::next`] or [`Watch::into_stream`]. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -128,6 +129,30 @@ impl Watch {
         }
     }
 
+    /// Turns the watch into a [`Stream`](futures::Stream) of the results of [`Watch::next`]. The stream continues after
+    /// [`Error::Unavailable`], and ends after any other error.
+    #[must_use]
+    pub fn into_stream(self) -> BoxStream<'static, Result<Change, Error>> {
+        self.into_stream_of(change)
+    }
+
+    /// Like [`Watch::into_stream`], for the events that `decode` accepts.
+    pub(crate) fn into_stream_of<T: Send + 'static>(
+        self,
+        decode: fn(proto::WatchEvent) -> Option<T>,
+    ) -> BoxStream<'static, Result<T, Error>> {
+        let events = stream::unfold(Some(self), |watch| async move {
+            let mut watch = watch?;
+            let event = watch.next_event().await;
+            let goes_on = matches!(event, Ok(_) | Err(Error::Unavailable { .. }));
+            Some((event, goes_on.then_some(watch)))
+        });
+        events
+            .filter_map(move |event| std::future::ready(event.map(decode).transpose()))
+            .fuse()
+            .boxed()
+    }
+
     /// Like [`Watch::next`], but returns raw protobuf events, including the lock events that `next` skips.
     pub(crate) async fn next_event(&mut self) -> Result<proto::WatchEvent, Error> {
         loop {
@@ -148,7 +173,13 @@ impl Watch {
             match tokio::time::timeout(SILENCE_MAX, stream.responses.message()).await {
                 Ok(Ok(Some(response))) => self.take_in(response),
                 // The node is shutting down, is not responding, or ended the stream because we read too slowly.
-                Ok(Ok(None) | Err(_)) | Err(_) => self.break_off(),
+                Ok(Ok(None)) | Err(_) => self.break_off(),
+                Ok(Err(status)) => {
+                    if let Some(header) = Answer::from_status(&status).header() {
+                        self.client.pool().note_leader(header);
+                    }
+                    self.break_off();
+                }
             }
         }
     }
@@ -157,7 +188,9 @@ impl Watch {
         let through = response.header.as_ref().map_or(self.through, |header| header.revision);
         self.through = self.through.max(through);
         let header = response.header.as_ref().map(Header::from).unwrap_or_default();
-        self.client.pool().learn(&header, &response);
+        let pool = self.client.pool();
+        pool.note_leader(&header);
+        pool.learn(&header, &response);
         self.received.extend(response.events);
         if self.received.is_empty() {
             self.cursor = Some(self.through);
@@ -167,6 +200,7 @@ impl Watch {
     fn break_off(&mut self) {
         if let Some(stream) = self.stream.take() {
             self.last = Some(stream.endpoint.address().clone());
+            self.client.pool().refresh();
         }
     }
 
@@ -230,13 +264,13 @@ impl Watch {
         }
     }
 
-    /// Returns all endpoints in random order, so that watches spread over the nodes. Recently failed endpoints come
-    /// after the others, and the endpoint that just failed comes last.
+    /// Returns all endpoints in random order, so that watches spread over the nodes. Learned followers come late, then
+    /// recently failed endpoints, and the endpoint that just failed comes last.
     fn in_order(&self, pool: &Pool) -> Vec<Arc<Endpoint>> {
         let mut endpoints = pool.in_order();
         endpoints.sort_by_cached_key(|endpoint| {
             let has_failed = self.last.as_ref() == Some(endpoint.address());
-            (has_failed, endpoint.is_avoided(), rand::random::<u32>())
+            (has_failed, endpoint.is_avoided(), pool.rank(endpoint), rand::random::<u32>())
         });
         endpoints
     }

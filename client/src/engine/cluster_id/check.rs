@@ -32,7 +32,7 @@ const ROUND_TRIPS: u32 = 4;
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A call for the header of its answer. Every release answers it for any credential, without a quorum or a scan.
-const QUESTION: proto::ListMembersRequest =
+pub(crate) const QUESTION: proto::ListMembersRequest =
     proto::ListMembersRequest { read: Some(proto::ReadOptions { local: true }) };
 
 /// The state of a client's check that its endpoints belong to one cluster.

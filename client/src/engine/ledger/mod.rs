@@ -132,3 +132,30 @@ impl Drop for Registration {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    //! Tests that the end of something older spares what is newer.
+
+    use super::*;
+
+    #[test]
+    fn grant_ends_only_an_older_place() {
+        let (ledger, source) = (Ledger::default(), [Resource::Source(1)]);
+        ledger.demand.note_place(source[0].clone(), 8);
+        for (token, has_place) in [(7, true), (9, false)] {
+            ledger.hand_out(&source[0], token, 0, Recipient::Caller).unwrap();
+            assert_eq!(ledger.demand.has_place(&source), has_place);
+        }
+    }
+
+    #[test]
+    fn lease_of_a_replaced_cluster_spares_a_new_lease_with_its_id() {
+        let ledgers = Arc::<Ledgers>::default();
+        let [old, new] = [5, 5].map(|lease| ledgers.register(lease, Arc::default()));
+        drop(old);
+        assert!(ledgers.get(5).is_some());
+        drop(new);
+        assert!(ledgers.get(5).is_none());
+    }
+}

@@ -40,6 +40,8 @@ pub(crate) enum Action {
     Grant,
     /// Answers with this encoded response.
     Reply(Vec<u8>),
+    /// Opens a watch, and reports these events in the next revision.
+    Report(Vec<v1::watch_event::Event>),
     Fail(Status),
     /// Never answers.
     Hang,
@@ -200,6 +202,7 @@ impl Shared {
             action = match action {
                 Action::Grant => return self.state().grant(seen),
                 Action::Reply(response) => return Ok(vec![Ok(self.state().headed(response))]),
+                Action::Report(events) => return Ok(self.state().report(events)),
                 Action::Fail(status) => return Err(status),
                 Action::Hang => std::future::pending().await,
                 Action::Cut => {
@@ -287,6 +290,25 @@ pub(crate) fn closed_address() -> String {
     // Keep the port bound for the whole test, so that no other process can listen on it.
     std::mem::forget(socket);
     address
+}
+
+/// Waits until a condition holds.
+pub(crate) async fn until(holds: impl AsyncFn() -> bool) {
+    in_time(async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
+/// Waits until the client's calls use exactly these nodes.
+pub(crate) async fn await_known(client: &Client, nodes: &[&Node]) {
+    until(async || {
+        let known = client.confirmed_endpoints().await;
+        known.len() == nodes.len() && nodes.iter().all(|node| known.contains(&node.address))
+    })
+    .await;
 }
 
 /// Awaits a future, and panics if it takes longer than `HANG`.

@@ -92,6 +92,8 @@ async fn serve(
     if path == "/holdfast.v1.Pipeline/Exchange" && !node.state().has_pipeline {
         return Err(Status::unimplemented("calls come by themselves"));
     }
+    // A watch stays open after its last response.
+    let rest = stream::pending().take(usize::from(path == "/holdfast.v1.Watch/Watch"));
     let (metadata, _, messages) = request.into_parts();
     let messages = messages.filter_map(|message| future::ready(message.ok())).enumerate();
     let requests = messages.map(move |(nth, message)| Seen::new(&path, &metadata, nth, message));
@@ -99,7 +101,7 @@ async fn serve(
     let mut replies = replies.flat_map(stream::iter).boxed();
     // Like a real node, send the headers only with the first response.
     let first = replies.next().await.transpose()?;
-    Ok(Response::new(stream::iter(first.map(Ok)).chain(replies).boxed()))
+    Ok(Response::new(stream::iter(first.map(Ok)).chain(replies).chain(rest).boxed()))
 }
 
 async fn reply(node: Arc<Shared>, seen: Seen) -> Replies {

@@ -17,6 +17,9 @@ pub(crate) struct State {
     /// Whether the node accepts many calls on one stream.
     pub(crate) has_pipeline: bool,
     pub(crate) objects: Objects,
+    /// The client endpoints of the members.
+    pub(crate) members: Vec<String>,
+    pub(crate) sources: Vec<v1::ChangeSource>,
     next_session: u64,
     /// The bytes and revision of each value, by name.
     values: HashMap<String, (Vec<u8>, u64)>,
@@ -28,8 +31,14 @@ pub(crate) struct State {
 impl State {
     pub(super) fn new(node_id: u64) -> State {
         let cluster_id = CLUSTER.to_owned();
-        let header =
-            v1::ResponseHeader { cluster_id, node_id, revision: 1, term: 1, ..Default::default() };
+        let header = v1::ResponseHeader {
+            cluster_id,
+            node_id,
+            leader_id: node_id,
+            revision: 1,
+            term: 1,
+            ..Default::default()
+        };
         State { header, session_idle_ms: 600_000, next_session: 100 * node_id, ..State::default() }
     }
 
@@ -48,7 +57,12 @@ impl State {
     pub(super) fn grant(&mut self, seen: &Seen) -> Result<Replies, Status> {
         let header = None;
         let response = match seen.call {
-            "close_session" | "list_members" | "remove_member" => Vec::new(),
+            "close_session" | "remove_member" | "stop_awaiting" | "watch" => Vec::new(),
+            "list_members" => {
+                let member = |client_endpoint| v1::Member { client_endpoint, ..Default::default() };
+                let members = self.members.iter().cloned().map(member).collect();
+                v1::ListMembersResponse { header, members }.encode_to_vec()
+            }
             "status" => v1::StatusResponse { ready: true, ..Default::default() }.encode_to_vec(),
             "open_session" => {
                 let (session_id, idle_ms) = (self.next_session, self.session_idle_ms);
@@ -71,6 +85,15 @@ impl State {
                 v1::GetVariablesResponse { header, variables }.encode_to_vec()
             }
             "commit" => self.commit_once(seen).encode_to_vec(),
+            _ => return self.grant_to_lease(seen),
+        };
+        Ok(vec![Ok(self.headed(response))])
+    }
+
+    fn grant_to_lease(&mut self, seen: &Seen) -> Result<Replies, Status> {
+        let header = None;
+        let response = match seen.call {
+            "open_lock_lease" => v1::OpenLockLeaseResponse { header, lease_id: 5 }.encode_to_vec(),
             "open_lease" => {
                 let v1::OpenLeaseRequest { ttl_ms, .. } = seen.request();
                 let lease = v1::Lease { lease_id: 5, master_id: 1, ttl_ms };
@@ -91,12 +114,41 @@ impl State {
                 let outcome = Some(v1::claim_response::Outcome::Token(9));
                 v1::ClaimResponse { header, outcome }.encode_to_vec()
             }
+            "await_claim" => {
+                let outcome = Some(v1::await_claim_response::Outcome::Waiting(Default::default()));
+                v1::AwaitClaimResponse { header, outcome }.encode_to_vec()
+            }
+            "acquire" => {
+                let outcome = Some(v1::acquire_response::Outcome::Waiting(Default::default()));
+                v1::AcquireResponse { outcome, ..Default::default() }.encode_to_vec()
+            }
+            "release" => v1::ReleaseResponse { header, released: true }.encode_to_vec(),
+            "get_change_source" => {
+                let id = seen.request::<v1::GetChangeSourceRequest>().changesource_id;
+                let changesource = self.sources.iter().find(|it| it.changesource_id == id).cloned();
+                v1::GetChangeSourceResponse { header, changesource, line: None }.encode_to_vec()
+            }
+            "list_change_sources" => {
+                let changesources = self.sources.clone();
+                v1::ListChangeSourcesResponse { header, changesources }.encode_to_vec()
+            }
             _ => {
                 let parts = self.objects.grant(&mut self.header, seen)?;
                 return Ok(parts.into_iter().map(|part| Ok(self.headed(part))).collect());
             }
         };
         Ok(vec![Ok(self.headed(response))])
+    }
+
+    pub(super) fn report(&mut self, events: Vec<v1::watch_event::Event>) -> Replies {
+        let opened = self.headed(Vec::new());
+        self.header.revision += 1;
+        let event = |event| v1::WatchEvent { revision: self.header.revision, event: Some(event) };
+        let events = events.into_iter().map(event).collect();
+        vec![
+            Ok(opened),
+            Ok(self.headed(v1::WatchResponse { header: None, events }.encode_to_vec())),
+        ]
     }
 
     fn value(&self, name: &str) -> (Vec<u8>, u64) {

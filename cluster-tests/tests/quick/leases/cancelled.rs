@@ -168,3 +168,15 @@ async fn waiter_whose_place_was_taken_gets_the_free_source() -> anyhow::Result<(
     site.stays_held(wanted, timeout(HANG, waiting).await??).await?;
     site.cluster.finish().await
 }
+
+#[tokio::test]
+async fn cancelled_wait_spares_the_grant_of_another_lease() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    for wanted in site.both() {
+        let token = wanted.wait(&site.rival).await?;
+        during(wanted.wait(&site.lease), site.has_waiters(wanted, 1)).await?;
+        site.has_waiters(wanted, 0).await?;
+        site.stays_held(wanted, token).await?;
+    }
+    site.cluster.finish().await
+}
