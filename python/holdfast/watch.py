@@ -181,6 +181,7 @@ class Watch:
                 response = None
             if response is None:
                 self._break_off()
+                self._context.engine.runtime.pool.refresh()
             else:
                 self._take_in(response)
 
@@ -199,6 +200,7 @@ class Watch:
         return change
 
     def _take_in(self, response: watch_pb2.WatchResponse) -> None:
+        self._context.engine.runtime.pool.note_leader(response.header)
         self._through = max(self._through, response.header.revision)
         for event in response.events:
             change = decode_change(event)
@@ -254,11 +256,14 @@ class Watch:
     def _in_order(self) -> list[Endpoint]:
         """All endpoints in random order, so that watches spread over the nodes.
 
-        Recently failed endpoints sort late, and the one that just failed sorts last.
+        Learned followers sort late, then recent failures, and the one that just failed sorts last.
         """
-        endpoints = self._context.engine.runtime.pool.in_order()
+        pool = self._context.engine.runtime.pool
+        endpoints = pool.in_order()
         jitter.shuffle(endpoints)
-        return sorted(endpoints, key=lambda one: (one.address == self._last, one.is_avoided))
+        return sorted(
+            endpoints, key=lambda one: (one.address == self._last, one.is_avoided, pool.rank(one))
+        )
 
     async def _try(self, endpoint: Endpoint, deadline: Deadline) -> Answer | None:
         """Opens a stream at one node; None if that worked."""
@@ -302,7 +307,7 @@ class Watch:
         header = Header.of(stream.first.header)
         runtime.pool.observe(endpoint, header, has_answered=False)
         if runtime.is_astray(cluster):
-            # Nodes of ea948bb or earlier do not check which cluster a call is for.
+            # Nodes of 0.1.0 or earlier do not check which cluster a call is for.
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:

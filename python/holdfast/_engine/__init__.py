@@ -8,6 +8,7 @@ The modules, from the caller to the wire:
 - ``answer``, ``details``: interpret a node's status.
 - ``pool``, ``endpoint``: choose the node and track its cluster. ``cluster_id`` checks that all
   endpoints belong to one cluster. ``told`` records the ids that it has returned.
+- ``discovery``: finds the cluster's other nodes in the background.
 - ``pipeline``: many calls on one stream. ``stream``: streamed responses.
 - ``rpc``, ``http2``, ``h2_client``: gRPC on HTTP/2.
 - ``loop``: the one thread that runs all of this. ``task``: coroutines on that thread.

@@ -113,19 +113,25 @@ def _wait_after(took: float) -> float:
 
 async def _cluster_of(endpoint: Endpoint, seconds: float) -> str | None:
     """The endpoint's cluster id, or None if it does not answer in time."""
+    listed = await ask_for_members(endpoint, seconds)
+    return None if listed is None else listed.header.cluster_id
+
+
+async def ask_for_members(endpoint: Endpoint, seconds: float) -> ListMembersResponse | None:
+    """The members as one node knows them, or None if it does not answer in time."""
     try:
         return await task.within(seconds, task.start(_ask(endpoint, seconds)))
     except (ConnectError, DecodeError, TimeoutError, rpc.Status):
         return None
 
 
-async def _ask(endpoint: Endpoint, seconds: float) -> str:
+async def _ask(endpoint: Endpoint, seconds: float) -> ListMembersResponse:
     link = await endpoint.connect()
     # Every release answers this call for any credential, without a quorum or a scan.
     headers = link.headers.block(calls.LIST_MEMBERS.path, seconds)
     request = ListMembersRequest(read=ReadOptions(local=True)).SerializeToString()
     answer = await wait(rpc.unary(link.connection, headers, request))
-    return ListMembersResponse.FromString(answer).header.cluster_id
+    return ListMembersResponse.FromString(answer)
 
 
 def _two_clusters(

@@ -6,6 +6,7 @@ one, and the old one answers nowhere. While the old cluster may merely be unreac
 stays with it.
 
 Invariants:
+- Calls use a learned address, even the leader's, only after ``discovery`` has confirmed it.
 - A leader hint from an older term never replaces one from a newer term.
 - Answers from other clusters are discarded, because sessions, ids and revisions are only meaningful
   within one cluster.
@@ -17,10 +18,11 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine.cluster_id import EndpointCheck
 from holdfast._engine.credential import Credential, unusable
+from holdfast._engine.discovery import Discovery
 from holdfast._engine.endpoint import Endpoint
 from holdfast._engine.hedge import Latencies
 from holdfast._engine.told import Told, ids_of
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
 
     from holdfast._engine.answer import Answer
     from holdfast._engine.loop import Loop
+    from holdfast._wire.cluster_pb2 import ListMembersResponse
+    from holdfast._wire.common_pb2 import ResponseHeader
     from holdfast.errors import Header
 
 log = logging.getLogger("holdfast")
@@ -54,7 +58,7 @@ class Pool:
     Args:
         loop: runs the connections.
         addresses: the configured endpoints; if empty, those in the credential file.
-        parent: after a fork, the parent process's pool, whose ids are still in use.
+        parent: after a fork, the parent process's pool, whose ids and nodes are still in use.
         credential: the path of the credential file; None for plain text.
     """
 
@@ -80,6 +84,10 @@ class Pool:
         self._leader: str | None = None
         self._leader_term = 0
         self._last_good: str | None = None
+        # The addresses that the members advertise, and the configured ones of former members.
+        self._members: set[str] = set()
+        self._removed: set[str] = set()
+        self._discovery: Discovery | None = None
         self._left: deque[str] = deque(maxlen=_LEFT_MAX)
         # Endpoints that answered for another cluster and have not been logged yet.
         self._strangers: list[Endpoint] = []
@@ -88,21 +96,31 @@ class Pool:
             self.cluster, self.told, self._left = parent.cluster, parent.told, parent._left
         for address in addresses:
             self._add(address, is_learned=False)
+        for endpoint in parent._endpoints if parent is not None else ():
+            if endpoint.is_learned:
+                self.note_confirmed(endpoint.address)
 
     def in_order(self) -> list[Endpoint]:
         """All endpoints, in the order to try them.
 
-        The leader is first, then the last endpoint that served a call, then the others as
-        configured. Endpoints that failed recently are last.
+        The leader is first, then the configured endpoints, then the learned ones. In each class,
+        the last one that served a call is first. Removed nodes and recent failures are last.
         """
         return sorted(
             self._endpoints,
             key=lambda endpoint: (
                 endpoint.is_avoided,
                 endpoint.address != self._leader,
+                self.rank(endpoint),
                 endpoint.address != self._last_good,
             ),
         )
+
+    def rank(self, endpoint: Endpoint) -> int:
+        """0 for the leader and configured endpoints, 1 for learned ones, 2 for removed nodes."""
+        if endpoint.address == self._leader:
+            return 0
+        return 2 if endpoint.address in self._removed else int(endpoint.is_learned)
 
     def best(self) -> Endpoint | None:
         """The leader if it is known, connected and not avoided. This saves sorting."""
@@ -118,7 +136,7 @@ class Pool:
         Raises:
             AccessDenied: the endpoints are those of a credential file, which cannot be used.
         """
-        if self._follows_file and all(endpoint.fault for endpoint in self._endpoints):
+        if self._follows_file and all(endpoint.fault for endpoint in self.configured()):
             self._read_credential()
         faults = {e.address: e.fault for e in self._endpoints if e.fault is not None}
         return faults if len(faults) == len(self._endpoints) else None
@@ -129,6 +147,14 @@ class Pool:
             if endpoint.address == address:
                 return endpoint
         return Endpoint(self.loop, address, self._read_credential, is_learned=True)
+
+    def temporary(self, address: str) -> Endpoint:
+        """A separate endpoint, which the caller must close. Connecting does not affect the pool."""
+
+        def credential() -> Credential | None:
+            return None if self._path is None else Credential.read(self._path)
+
+        return Endpoint(self.loop, address, credential, is_learned=True)
 
     def configured(self) -> list[Endpoint]:
         """The endpoints that were not learned."""
@@ -142,6 +168,7 @@ class Pool:
     def forget_cluster(self) -> None:
         """Lets the next answer choose the client's cluster again."""
         self.cluster = ""
+        self._forget_members()
 
     def observe(self, source: Endpoint, header: Header, *, has_answered: bool) -> None:
         """Records a node's response header, and whether the node carried out the call.
@@ -157,10 +184,45 @@ class Pool:
                 self._complain()
         if has_answered:
             self._last_good = source.address
-        if header.term >= self._leader_term and header.leader_endpoint:
-            self._add(header.leader_endpoint, is_learned=True)
-            self._leader = header.leader_endpoint
-            self._leader_term = header.term
+        self.note_leader(header)
+        if self._discovery is None and self.cluster:
+            self._discovery = Discovery(self)
+            self._probe()
+            self.refresh()
+
+    def note_leader(self, header: Header | ResponseHeader) -> None:
+        """Records the leader that a header names, unless the header is outdated or foreign."""
+        named = header.leader_endpoint, header.term
+        if named == (self._leader, self._leader_term) or header.term < self._leader_term:
+            return
+        if header.leader_endpoint and header.cluster_id == self.cluster:
+            self._leader, self._leader_term = named
+            self._probe(urgent=self._leader)
+            self.refresh()
+
+    def note_members(self, listed: ListMembersResponse) -> bool:
+        """Records a node's list of members. Returns whether that node is up to date."""
+        self.note_leader(listed.header)
+        members = {member.client_endpoint for member in listed.members[:_ENDPOINTS_MAX]}
+        is_current = listed.header.leader_id != 0 and listed.header.term >= self._leader_term
+        if is_current:
+            configured = {endpoint.address for endpoint in self.configured()}
+            self._removed = ((self._removed | self._members) & configured) - members
+            self._members = members
+            self._drop_learned(lambda one: one.address not in (*members, self._leader))
+        elif len(self._members) < _ENDPOINTS_MAX:
+            self._members |= members
+        self._probe()
+        return is_current
+
+    def note_confirmed(self, address: str) -> None:
+        """Lets calls use an address at which the client's cluster has answered."""
+        self._add(address, is_learned=True)
+
+    def refresh(self) -> None:
+        """Asks for the members in the background, because they may have changed."""
+        if self._discovery is not None:
+            self._discovery.refresh()
 
     def hear(self, source: Endpoint, said: Answer) -> Answer:
         """Records a node's answer to a failed call, and reinterprets it if the node is foreign."""
@@ -173,6 +235,7 @@ class Pool:
 
     def close(self) -> None:
         """Closes all connections; later calls make new ones."""
+        self._stop_discovery()
         for endpoint in list(self._endpoints):
             endpoint.close()
 
@@ -195,6 +258,29 @@ class Pool:
         if cluster or not ids:
             return cluster
         return self.cluster or None
+
+    def _probe(self, urgent: str | None = None) -> None:
+        if self._discovery is not None:
+            named = {address for address in (*self._members, self._leader) if address}
+            self._discovery.probe(named - {one.address for one in self._endpoints}, urgent)
+
+    def _stop_discovery(self) -> None:
+        discovery, self._discovery = self._discovery, None
+        if discovery is not None:
+            discovery.stop()
+
+    def _forget_members(self) -> None:
+        """Forgets the nodes of the cluster that the client has just left."""
+        self._stop_discovery()
+        self._leader, self._leader_term, self._last_good = None, 0, None
+        self._members, self._removed = set(), set()
+        self._drop_learned(lambda one: not self.cluster or one.cluster != self.cluster)
+
+    def _drop_learned(self, is_gone: Callable[[Endpoint], bool]) -> None:
+        gone = [one for one in self._endpoints if one.is_learned and is_gone(one)]
+        self._endpoints = [one for one in self._endpoints if one not in gone]
+        for endpoint in gone:
+            endpoint.close()
 
     def _read_credential(self) -> Credential | None:
         """Reads the credential file and applies any changes."""
@@ -257,7 +343,7 @@ class Pool:
         self._left.append(self.cluster)
         self._strangers.clear()
         self.cluster, self.told = cluster, Told()
-        self._leader, self._leader_term, self._last_good = None, 0, None
+        self._forget_members()
         for endpoint in self._endpoints:
             if endpoint.cluster == cluster:
                 endpoint.mark_good()
@@ -275,6 +361,5 @@ class Pool:
                 self._endpoints.remove(endpoint)
                 endpoint.close()
         added = Endpoint(self.loop, address, self._read_credential, is_learned=is_learned)
-        if not is_learned:
-            added.own_cluster = self.cluster
+        added.own_cluster = self.cluster
         self._endpoints.append(added)

@@ -28,7 +28,12 @@ ADDRESSES = ("n1:7480", "n2:7480", "n3:7480")
 
 
 @pytest.fixture
-def pool():
+def no_discovery(monkeypatch):
+    monkeypatch.setattr("holdfast._engine.discovery.Discovery.refresh", lambda _: None)
+
+
+@pytest.fixture
+def pool(no_discovery):  # noqa: ARG001 - fixture
     """Three endpoints that are never connected to. One of them has answered for cluster a."""
     pool = Pool(loop.here(), ADDRESSES)
     hear(pool, 0, "a")
@@ -63,6 +68,7 @@ def test_client_changes_over_when_the_old_cluster_is_nowhere(pool):
 
 
 # guarantee: safe-restore
+@pytest.mark.usefixtures("no_discovery")
 def test_client_takes_a_recovered_cluster_at_once_and_never_an_older_one():
     oldest, old, new = (f"0192f0c{nth}-2c5e-7000-8000-000000000001" for nth in range(3))
     pool = Pool(loop.here(), ADDRESSES)
