@@ -145,8 +145,10 @@ impl Job<'_> {
         group: i32,
         signals: &mut Signals,
     ) -> io::Result<Ended> {
+        // This may wait briefly, so it comes before the deadline is read.
+        let endpoints = self.connection.client.confirmed_endpoints().await.join(",");
         let (mut until, mut is_ending) = (self.held_until(held), false);
-        let (mut guard, mut sender) = self.start_guard(group, until)?;
+        let (mut guard, mut sender) = self.start_guard(group, until, &endpoints)?;
         loop {
             let status = tokio::select! {
                 caught = signals.next() => {
@@ -197,7 +199,12 @@ impl Job<'_> {
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
 
-    fn start_guard(&self, group: i32, until: Duration) -> io::Result<(Child, Sender)> {
+    fn start_guard(
+        &self,
+        group: i32,
+        until: Duration,
+        endpoints: &str,
+    ) -> io::Result<(Child, Sender)> {
         let (sender, news) = Sender::open()?;
         let credential = credential::chosen().map_or("".as_ref(), |it| it.path());
         let mut guard = Command::from(processes::this_program());
@@ -213,7 +220,7 @@ impl Job<'_> {
             .args(["--group", &group.to_string(), "--"])
             .args(self.command)
             // The grant's fence is valid only in this cluster and namespace, so pass both on to the command.
-            .env("HOLDFAST_ENDPOINTS", self.connection.endpoints.join(","))
+            .env("HOLDFAST_ENDPOINTS", endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
             .env("HOLDFAST_NAMESPACE", self.connection.client.namespace())
             .stdin(news)

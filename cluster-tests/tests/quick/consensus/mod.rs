@@ -2,3 +2,4 @@
 
 mod catch_up;
 mod failover;
+mod one_endpoint;
