@@ -19,14 +19,18 @@ fi
 
 checks() { "${PYTHON:-python3}" scripts/dev/lib/run_checks.py "$@"; }
 
-# phase NAME COMMAND...: runs the command, and notes its output, time and status.
+# phase NAME COMMAND...: runs the command, and notes its output, time, CPU time and status.
+# The CPU time leaves out processes that nothing waits for, such as daemons.
 # It succeeds even if the command fails, so that one run shows all failures: see all_passed.
 phase() {
-  local name=$1 began=$SECONDS status=0
+  local name=$1 began=$SECONDS status=0 user system TIMEFORMAT='%3U %3S'
   shift
   echo "== $name"
-  "$@" 2>&1 | tee -a "$HOLDFAST_RUN/$name.log" || status=$?
-  printf '%s\t%s\t%s\n' "$name" $((SECONDS - began)) "$status" >>"$HOLDFAST_RUN/phases"
+  { time "$@" 2>&1 | tee -a "$HOLDFAST_RUN/$name.log" 2>&1; } 2>"$HOLDFAST_RUN/$name.cpu" || status=$?
+  # Without the locale's decimal mark, these are milliseconds. The shell may have reported a signal before them.
+  read -r user system < <(tail -n 1 "$HOLDFAST_RUN/$name.cpu" | tr -cd '0-9 \n')
+  local cpu=$(((10#$user + 10#$system) / 1000))
+  printf '%s\t%s\t%s\t%s\n' "$name" $((SECONDS - began)) "$cpu" "$status" >>"$HOLDFAST_RUN/phases"
 }
 
 # together FIRST SECOND: runs two functions at once. The output of the second follows that of the first.
@@ -39,7 +43,7 @@ together() {
 }
 
 # Whether no phase has failed so far.
-all_passed() { ! cut -f3 "$HOLDFAST_RUN/phases" | grep -vx 0 >/dev/null; }
+all_passed() { ! cut -f4 "$HOLDFAST_RUN/phases" | grep -vx 0 >/dev/null; }
 
 # passed NAME: whether that phase has passed.
 passed() { grep -q "^$1"$'\t.*\t0$' "$HOLDFAST_RUN/phases"; }

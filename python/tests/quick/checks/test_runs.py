@@ -45,3 +45,18 @@ def test_rust_runner_follows_the_plan(checkout):
     checkout.run("cargo", "generate-lockfile", "--offline")
     checkout.checks("run-planned", "unit", "dev", "--lib", NEXTEST_PROFILE="default")
     assert checkout.checks("counts") == "1 passed, 0 failed, 0 skipped, 2 left out\n"
+
+
+def test_phase_has_the_cpu_time_of_its_processes_and_keeps_its_status(checkout):
+    del checkout.environment["HOLDFAST_RUN"]
+    script = """
+        set -euo pipefail && cd "$0" && . scripts/dev/lib/phases.bash
+        spin="while __import__('time').process_time() < 1.1: pass"
+        computes() { phase computes "$PYTHON" -c "$spin"; }
+        waits() { phase waits sh -c 'sleep 1; exit 3'; }
+        together computes waits
+        passed computes && ! passed waits && ! all_passed
+    """
+    said = checkout.run("bash", "-c", script, ROOT, PYTHON=sys.executable)
+    assert " 1 s of CPU  computes\n" in said
+    assert " 0 s of CPU  waits  FAILED\n" in said
