@@ -11,6 +11,7 @@ from tests.support.checkout import ROOT
 REAL = [
     ".ci/run",
     "scripts/dev/old-binaries",
+    "scripts/dev/lib/needs.sh",
     "scripts/dev/lib/phases.bash",
     "scripts/dev/lib/rust.bash",
 ]
