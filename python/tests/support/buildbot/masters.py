@@ -19,6 +19,7 @@ from tests.support.cluster import wait_until
 from tests.support.scale import HANG, lasting, scale
 
 from . import overflows
+from .forking import Parents, state_of
 from .probe import ANSWER, REQUEST
 from .stamped import STAMPS
 
@@ -98,6 +99,7 @@ class Site:
         self.path = path
         self._template = path / "template"
         self._installed = path / "installed"
+        self._parents = None
         self._install()
         self.run("create-master", "-r", str(self._template))
 
@@ -115,6 +117,24 @@ class Site:
             [str(PYTHON), str(self._installed), env.get("PYTHONPATH", "")]
         )
         return env
+
+    @contextlib.contextmanager
+    def forking(self):
+        """Inside the block, masters start as forks, unless a test changes what they inherit."""
+        self._parents = Parents(self.env())
+        try:
+            yield
+        finally:
+            self._parents.close()
+            self._parents = None
+
+    def launch(self, path):
+        """Starts the master in a directory; returns its process."""
+        env = self.env()
+        if self._parents is not None and self._parents.can_serve(env):
+            return self._parents.fork(path)
+        quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+        return subprocess.Popen([*BUILDBOT, "start", "--nodaemon", str(path)], env=env, **quiet)
 
     def master(self, name, config, base=CONFIG):
         """A new master, not started."""
@@ -173,13 +193,7 @@ class Master:
         """Starts it; see :meth:`wait_running`."""
         assert not self.is_running
         self._log_from = len(self.log())
-        self.process = subprocess.Popen(
-            [*BUILDBOT, "start", "--nodaemon", str(self.path)],
-            env=self.site.env(),
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.STDOUT,
-            stdin=subprocess.DEVNULL,
-        )
+        self.process = self.site.launch(self.path)
         return self
 
     def wait_running(self):
@@ -245,7 +259,7 @@ class Master:
 
     def is_halted(self):
         """Whether its process is stopped (SIGSTOP), or has ended and was not waited for."""
-        return Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2][0] in "TZ"
+        return state_of(self.process.pid) in "TZ"
 
     def kill(self):
         """Kills the master; returns the time."""

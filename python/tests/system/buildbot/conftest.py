@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
+from tests.support.buildbot.masters import Site
 from tests.support.buildbot.overflows import _no_overflow  # noqa: F401 - fixture
-from tests.support.buildbot.pair import repository, site  # noqa: F401 - fixtures
-from tests.support.scale import scale
+from tests.support.buildbot.pair import repository  # noqa: F401 - fixture
+from tests.support.scale import is_timed, scale
 
 from .servers import MariaDB, PostgreSQL, running
 from .shared.farm import Farm
+
+
+@pytest.fixture(scope="session")
+def site(tmp_path_factory):
+    """The site that the masters run in. A timed run starts them as a user does."""
+    made = Site(tmp_path_factory.mktemp("site"))
+    with contextlib.nullcontext() if is_timed() else made.forking():
+        yield made
 
 
 @pytest.fixture(scope="session", params=scale([PostgreSQL, MariaDB], [PostgreSQL]))
@@ -26,7 +37,7 @@ def postgresql():
 
 
 @pytest.fixture(scope="module")
-def new_farm(site, server, cluster, tmp_path_factory):  # noqa: F811
+def new_farm(site, server, cluster, tmp_path_factory):
     """Makes a farm, for a ``with`` statement."""
     return lambda cluster=cluster, **hosts: Farm(
         site, tmp_path_factory.mktemp("farm"), server, cluster, **hosts
