@@ -1,6 +1,6 @@
 """With ``docs/deploy/haproxy.cfg``, workers, hooks and browsers reach one of two active masters.
 
-The tests share two masters and one worker, and run in order: the last one ends the cluster.
+Each test has its own site, so that a master which a failure leaves frozen fails no other test.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ import pytest
 
 from tests.support.buildbot.masters import now
 from tests.support.cluster import run_cluster
-from tests.support.scale import HANG, bound, report
+from tests.support.scale import HANG, NEVER, bound, is_timed, report
 from tests.system.buildbot.haproxy import HAProxy, without_standby
 
 from .farm import GRACE, LEASE, RETRY, SUCCESS, WORKER
 
 INTER = 0.5
 """The time between two checks, in seconds."""
-FALL = math.ceil((LEASE + GRACE) / (2 * INTER)) + 1
-"""Computed with the formula in the manual."""
 PING, PONG = b"\x89\x80\0\0\0\0", b"\x8a\0"
 
 
-def for_active_masters():
+def for_active_masters(fall):
     """The manual's file, with shorter times."""
-    text = without_standby().replace("inter 5s fall 14", f"inter 1s fall {FALL}")
+    inter = f"inter {INTER * 1000:.0f}ms"
+    text = without_standby().replace("inter 5s fall 14", f"{inter} fall {fall}")
     # The worker then goes where the hooks go.
     text = text.replace("balance leastconn", "balance first")
-    return text.replace("inter 1s", f"inter {INTER * 1000:.0f}ms")
+    # On a loaded machine, a living master could fail three quick checks of its web port.
+    return text.replace("inter 1s", inter) if is_timed() else text
 
 
 class Front(HAProxy):
@@ -43,9 +43,10 @@ class Front(HAProxy):
 
     def __init__(self, farm):
         super().__init__(farm)
-        self.start(for_active_masters())
-        self._worker = None
-        self.connect_worker()
+        self.fall = math.ceil((farm.plugin["lease"] + GRACE) / (2 * INTER)) + 1
+        """Computed with the formula in the manual."""
+        self.start(for_active_masters(self.fall))
+        self._connect_worker()
 
     def wait_up(self):
         both = [
@@ -69,14 +70,12 @@ class Front(HAProxy):
     def hook(self, revision, project="unbuilt"):
         assert self.send_hook(revision, project).getresponse().read() == b"1 change found"
 
-    def connect_worker(self):
-        """Starts the worker afresh, so that it goes to the master that gets the hooks."""
+    def _connect_worker(self):
+        """Starts the worker, which goes to the master that gets the hooks."""
         farm, connected = self.farm, "SELECT masterid FROM connected_workers"
-        if self._worker is not None:
-            self._worker.kill()
         self.wait_up()
         worker = [sys.executable, "-c", WORKER, "worker-a", str(self.ports[0]), farm.path]
-        self._worker = self.spawn(worker)
+        self.spawn(worker)
         farm.wait(lambda: farm.hosts[0].id in farm.column(connected), "the worker connects")
 
     def start_build(self, revision):
@@ -109,17 +108,21 @@ class Front(HAProxy):
         raise AssertionError(f"no websocket has reached {host.name}")
 
 
-@pytest.fixture(scope="module")
-def front(new_farm):
+@pytest.fixture
+def lease():
+    return LEASE
+
+
+@pytest.fixture
+def front(new_farm, lease):
     with run_cluster(1) as cluster, new_farm(cluster, a={}, b={}) as farm:
-        start_masters(farm)
+        farm.plugin["lease"] = lease
+        for host in farm.hosts:
+            host.write_config()
+            host.start()
+        for host in farm.hosts:
+            host.wait_running()
         yield Front(farm)
-
-
-def start_masters(farm):
-    """Unlike ``Farm.start``, it starts no workers."""
-    for host in [host.start() for host in farm.hosts if not host.is_running]:
-        host.wait_running()
 
 
 def wait_built_again(farm, revision, heir):
@@ -148,6 +151,8 @@ def test_event_stream_gets_its_filter_and_its_events(front):
     connection.close()
 
 
+# The freeze lasts until two hooks are answered, which has a time bound only in a timed run.
+@pytest.mark.parametrize("lease", [LEASE if is_timed() else NEVER])
 def test_short_freeze_moves_hooks_but_neither_browsers_nor_the_worker(front):
     farm = front.farm
     with farm.holding("main"):
@@ -181,7 +186,7 @@ def test_long_freeze_moves_the_worker(front):
         host, heir = front.start_build("long")
         frozen = host.signal(signal.SIGSTOP)
         farm.wait(lambda: not front.is_up("workers", host), "HAProxy gives it up")
-        assert LEASE + GRACE <= now() - frozen < bound(2 * INTER * FALL + 1)
+        assert LEASE + GRACE <= now() - frozen < bound(2 * INTER * front.fall + 1)
     wait_built_again(farm, "long", heir)
     report("HAProxy: from a freeze until its build has run again", f"{now() - frozen:.1f} s")
     host.signal(signal.SIGCONT)
@@ -190,8 +195,6 @@ def test_long_freeze_moves_the_worker(front):
 
 def test_kill_moves_the_worker_and_repeats_no_hook(front):
     farm = front.farm
-    start_masters(farm)
-    front.connect_worker()
     with farm.holding("main"):
         host, heir = front.start_build("killed")
         # It stores the next hook's change, and dies before it answers.
@@ -223,7 +226,7 @@ def test_without_the_cluster_the_worker_stays_and_hooks_arrive(front):
     with farm.holding("main"):
         front.start_build("no cluster")
         farm.cluster.kill(0)
-        time.sleep(2 * INTER * FALL + 0.5)
+        time.sleep(2 * INTER * front.fall + 0.5)
         for nth in range(2):
             front.hook(f"no cluster-{nth}")
     farm.wait(lambda: farm.results("no cluster") != [None], "the build ends")
