@@ -7,6 +7,9 @@ import gc
 
 import pytest
 
+from holdfast.buildbot.shared.retries import workers
+
+from .builds import Builds, Command
 from .masters import Database, Site
 
 
@@ -28,3 +31,9 @@ def site(_database, tmp_path_factory, monkeypatch):
             assert not made.failures, made.failures[0].getTraceback()
     finally:
         gc.enable()
+
+
+@pytest.fixture
+def builds(site: Site, monkeypatch: pytest.MonkeyPatch) -> Builds:
+    monkeypatch.setattr(workers, "RemoteCommand", Command)
+    return Builds(site)
