@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import gc
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.checkout import NoProgram, binary
+from tests.support.checkout import ROOT, NoProgram, binary
 from tests.support.cluster import (  # noqa: F401 - fixtures
     _shared_faulty_cluster,
     client,
@@ -37,8 +38,6 @@ TEST_SECONDS_MAX = scale(60, 10) * HANG
 
 On a loaded machine, the longest test takes four minutes.
 """
-WORKERS = 4
-"""More than there are cores, because most tests wait. Each worker starts its own clusters."""
 LONGEST_FIRST = [
     "system/base/test_leases",
     "system/base/test_engine",
@@ -120,7 +119,9 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Uses no workers for a timed run or a single file, and never more workers than files."""
     paths = {Path(argument.partition("::")[0]) for argument in config.args}
     files = sum(len(list(path.rglob("test_*.py"))) or 1 for path in paths)
-    return 0 if is_timed() or files == 1 else min(files, WORKERS)
+    if is_timed() or files == 1:
+        return 0
+    return min(files, int(subprocess.check_output([ROOT / "scripts/dev/lib/parallel-tests"])))
 
 
 @pytest.hookimpl(tryfirst=True)

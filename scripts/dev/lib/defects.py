@@ -20,10 +20,7 @@ from pathlib import Path
 
 from checks.mutations import Defect, defects_of
 
-FOLDERS = [
-    Path("python/holdfast/buildbot", name)
-    for name in ("shared/services", "shared/failover", "separate", "supervisor")
-]
+PLUGIN = Path("python/holdfast/buildbot")
 TESTS = Path("python/tests/quick/buildbot")
 WITH_PROCESSES = [TESTS / "test_failover.py", *TESTS.glob("connectors/test_sql*.py")]
 """These start masters or commands, so they are left out."""
@@ -69,8 +66,8 @@ def main() -> int:
 def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/dev/defects", description=__doc__)
     add = parser.add_argument
-    where = f"folders or files, from the root; default: {' '.join(map(str, FOLDERS))}"
-    add("paths", nargs="*", type=_inside, default=FOLDERS, metavar="PATH", help=where)
+    where = f"folders or files, from the root; default: {PLUGIN}"
+    add("paths", nargs="*", type=_inside, default=[PLUGIN], metavar="PATH", help=where)
     add("--seed", type=int, default=random.randrange(10**6), help="default: a new one")
     add("--count", type=int, default=30, help="how many to draw; default: 30")
     add("--only", type=int, nargs="+", metavar="N", help="try only these numbers of the draw")
@@ -133,7 +130,7 @@ def _first_failure(copy: Path, tests: list[Path]) -> str | None:
     """The name of the first test that fails. The tests' own limits end a hang."""
     # The expected failures must not count as results of a run that calls this script.
     unwanted = r"HOLDFAST_(?!BINARY$)|PYTHONDONTWRITEBYTECODE"
-    command = [os.path.abspath("target/python/buildbot/bin/python"), "-m", "pytest"]
+    command = [os.path.abspath("target/python/buildbot/bin/python"), "-m", "pytest", "-n0"]
     command += ["-qx", "-rfE", "--tb=no", "--color=no", f"--basetemp={copy.with_name('tmp')}"]
     ended = subprocess.run(
         [*CONFINED, *command, *(test.relative_to("python") for test in tests)],

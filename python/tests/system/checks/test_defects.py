@@ -30,7 +30,7 @@ def defects(checkout):
     checkout.write({**programs, "python/rule.py": MODULE})
     for name in programs:
         (checkout.root / name).chmod(0o755)
-    checkout.environment |= {"HOLDFAST_BINARY": "unused", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    checkout.environment["HOLDFAST_BINARY"] = "unused"
 
     def run(assertion, *arguments, code):
         checkout.write({TEST: f"from rule import may_write\ndef test(): assert {assertion}\n"})

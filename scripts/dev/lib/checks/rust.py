@@ -38,6 +38,14 @@ def run(runner: str, profile: str, arguments: list[str]) -> int:
     return (cargo_test if nextest.returncode else _nextest)(runner, profile, arguments)
 
 
+def _environment() -> dict[str, str]:
+    """Adds the number of parallel tests, unless the caller has chosen one."""
+    script = Path(__file__).parents[1] / "parallel-tests"
+    is_timed = bool(os.environ.get("HOLDFAST_SCALE"))
+    threads = "1" if is_timed else subprocess.check_output([script], text=True).strip()
+    return {"RUST_TEST_THREADS": threads, "NEXTEST_TEST_THREADS": threads, **os.environ}
+
+
 def _listed(profile: str, targets: list[str], *options: str) -> list[str]:
     command = ["cargo", "test", "--quiet", "--locked", "--workspace", "--profile", profile]
     listed = subprocess.check_output([*command, *targets, "--", "--list", *options], text=True)
@@ -51,7 +59,7 @@ def _nextest(runner: str, profile: str, arguments: list[str]) -> int:
         config.write_text(f"profile.{chosen}.junit.path = {json.dumps(str(report))}\n")
         command = ["cargo", "nextest", "run", "--cargo-quiet", "--workspace"]
         command += ["--cargo-profile", profile, "--tool-config-file", f"holdfast:{config}"]
-        code = subprocess.call([*command, *arguments])
+        code = subprocess.call([*command, *arguments], env=_environment())
         cases = ElementTree.parse(report).findall(".//testcase") if report.exists() else []
     runs.record(
         Result(
@@ -68,9 +76,8 @@ def _nextest(runner: str, profile: str, arguments: list[str]) -> int:
 def cargo_test(runner: str, profile: str, arguments: list[str]) -> int:
     """Runs tests without nextest: doctests, and tests that share a process. Records no times."""
     command = ["cargo", "test", "--no-fail-fast", "--workspace", "--profile", profile, *arguments]
-    threads = {"RUST_TEST_THREADS": "1" if os.environ.get("HOLDFAST_SCALE") else "4"}
     with subprocess.Popen(
-        command, env={**threads, **os.environ}, stdout=subprocess.PIPE, text=True, errors="replace"
+        command, env=_environment(), stdout=subprocess.PIPE, text=True, errors="replace"
     ) as tests:
         for line in tests.stdout or ():
             print(line, end="", flush=True)
