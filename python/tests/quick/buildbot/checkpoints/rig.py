@@ -9,39 +9,31 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import sqlite3
-import threading
 from types import SimpleNamespace
 
 import buildbot.master
 import buildbot.util.twisted
-import sqlalchemy as sa
 from buildbot.config.master import MasterConfig
 from buildbot.data.base import ResourceType
 from buildbot.data.connector import DataConnector
 from buildbot.db import enginestrategy
 from buildbot.db.model import Model
 from buildbot.schedulers.forcesched import ForceScheduler
-from buildbot.util import eventual
 from buildbot.worker.local import LocalWorker
 from buildbot.worker.protocols.manager import base as ports
 from buildbot.www.change_hook import ChangeHookResource
 from buildbot.www.rest import V2RootResource
 from twisted.internet import defer, task
 from twisted.internet.testing import StringTransport
-from twisted.logger import formatEvent, globalLogPublisher
-from twisted.python.failure import Failure
 from twisted.web import resource, server
 
 from holdfast.buildbot import Holdfast
-from holdfast.buildbot.adapter import guards
-from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.connectors import calls
-from holdfast.buildbot.gates import lost_workers
 from holdfast.buildbot.separate import layout as separate
 from holdfast.buildbot.separate.checkpoints import duties, layout, records
 from holdfast.buildbot.separate.checkpoints.journal import Journal
 
+from ..edges import Database, Reactor, Threads, confine
 from .node import Link, Node
 from .parts import Push, builder, scheduler
 
@@ -51,43 +43,6 @@ GRACE_S = 15
 CHECKPOINT = "SetState journal"
 """The call that writes a checkpoint, or permits a step."""
 TURNS_MAX = 100_000
-
-
-class Statements(dict):
-    """Lets all engines share their compiled statements. A key begins with the engine's dialect."""
-
-    def get(self, key):
-        return super().get(key[1:])
-
-    def __setitem__(self, key, compiled):
-        super().__setitem__(key[1:], compiled)
-
-
-_COMPILED = Statements()
-
-
-class Threads:
-    """Runs the work of a thread at once. Its result arrives in a later turn of the reactor."""
-
-    def __init__(self, **_options):
-        self.start = self.stop = lambda: None
-
-    def callInThreadWithCallback(self, done, work, *args, **kwargs):
-        result = defer.execute(work, *args, **kwargs)
-        result.addBoth(lambda outcome: done(not isinstance(outcome, Failure), outcome))
-
-
-class Reactor(task.Clock):
-    is_stopped = False
-    getThreadPool = Threads  # noqa: N815
-
-    def callFromThread(self, function, *args):
-        self.callLater(0, function, *args)
-
-    callWhenRunning = callFromThread  # noqa: N815
-
-    def stop(self):
-        self.is_stopped = True
 
 
 class Answer(StringTransport):
@@ -104,12 +59,10 @@ class Master:
         self.site, self.name, self.plugin, self.config = site, name, plugin, config
         self.steps, self.reports, self.holds, self.running = [], [], set(), {}
         self.exit_code = None
-        self.reactor = Reactor()
-        self.reactor.advance(site.clock.seconds())
+        self.reactor = Reactor(site.clock.seconds())
         self.link = Link(site.node, self.reactor, name)
-        self.database = sqlite3.connect(":memory:", check_same_thread=False)
-        database.backup(self.database)
-        self.engine = _engine(self.database)
+        own = Database(database)
+        self.database, self.engine, self.sql = own.sql, own.engine, own.query
         self.directory = site.directory / name
         self.directory.mkdir(exist_ok=True)
         self.master = buildbot.master.BuildMaster(
@@ -157,11 +110,6 @@ class Master:
     def checkpoint(self):
         """Reads the cluster's last one."""
         return self.site.run(Journal(records.Shelf(self.link.client.context, "journal")).read())[0]
-
-    def sql(self, statement):
-        """Returns the first column."""
-        with self.database:
-            return [row[0] for row in self.database.execute(statement)]
 
     def hook(self, *revisions, **more):
         changes = [{"revision": one, **more} for one in revisions]
@@ -250,15 +198,12 @@ class Master:
 class Site:
     """The masters around one cluster, and their common log."""
 
-    def __init__(self, directory, empty, monkeypatch):
-        self.directory, self.empty, self.node = directory, empty, Node()
-        self.clock = Reactor()
-        self.clock.advance(1_800_000_000)
+    def __init__(self, directory, log, monkeypatch):
+        self.directory, self.log, self.node = directory, log, Node()
+        self.clock = Reactor(1_800_000_000)
         self.masters, self.commits, self.ports = [], [], set()
-        self.log, self.errors = "", []
-        self._thread = threading.get_ident()
+        self.errors = log.failures
         self._replace_edges(monkeypatch)
-        _undo_class_patches(monkeypatch)
 
     def close(self):
         for one in self.masters:
@@ -278,7 +223,7 @@ class Site:
         return master
 
     def create(self, name, database=None, plugin=(), **config):
-        self.masters.append(Master(self, name, database or self.empty, dict(plugin), config))
+        self.masters.append(Master(self, name, database, dict(plugin), config))
         return self.masters[-1]
 
     def pair(self, **config):
@@ -327,13 +272,7 @@ class Site:
     def expect_errors(self, *texts):
         """Accepts tracebacks in the log, which otherwise fail the test."""
         assert self.errors
-        self.errors = [one for one in self.errors if not any(text in one for text in texts)]
-
-    def _observe(self, event):
-        if threading.get_ident() == self._thread and "metric" not in event:
-            self.log += formatEvent(event) + "\n"
-            if failure := event.get("log_failure") or event.get("failure"):
-                self.errors.append(failure.getTraceback())
+        self.errors[:] = [x for x in self.errors if not any(t in x.getTraceback() for t in texts)]
 
     def _listen(self, address, _factory):
         if address in self.ports:
@@ -342,8 +281,7 @@ class Site:
         return SimpleNamespace(stopListening=lambda: self.ports.remove(address))
 
     def _replace_edges(self, monkeypatch):
-        turns = eventual._SimpleCallQueue()
-        turns._reactor = self.clock
+        confine(monkeypatch, self.clock)
         for owner, name, value in (
             (separate, "Cluster", lambda _settings, master: master.rig.link),
             (records, "task", SimpleNamespace(start=defer.ensureDeferred)),
@@ -351,41 +289,16 @@ class Site:
             (calls, "deferred_of", defer.ensureDeferred),
             (layout, "threads", SimpleNamespace(deferToThread=defer.execute)),
             (duties, "end_process", _end_process),
-            (buildbot.master, "signal", SimpleNamespace(SIGTERM=0, signal=lambda *_: None)),
-            (buildbot.master.monkeypatches, "patch_all", lambda: None),
             (buildbot.util.twisted, "ThreadPool", Threads),
             (buildbot.util, "asyncSleep", functools.partial(task.deferLater, self.clock)),
-            (globalLogPublisher, "_observers", [self._observe]),
-            (eventual, "_theSimpleQueue", turns),
             (enginestrategy, "create_engine", lambda *_, **__: self.masters[-1].engine),
             (ports, "strports", SimpleNamespace(listen=self._listen)),
-            # These checks of the installation are slow, and the same for each master.
+            # This check of the schema is slow, and the same for each master.
             (Model, "is_current", lambda _: defer.succeed(True)),
-            (guards, "complaint", lambda *_: None),
         ):
             monkeypatch.setattr(owner, name, value)
-
-
-def _engine(database):
-    engine = sa.create_engine("sqlite://", creator=lambda: database, poolclass=sa.StaticPool)
-    engine.update_execution_options(compiled_cache=_COMPILED)
-    engine.should_retry, engine.dispose = lambda _: False, lambda: None
-    return engine
 
 
 def _end_process(master, code):
     master.rig.exit_code = code
     master.reactor.stop()
-
-
-def _undo_class_patches(monkeypatch):
-    """The plug-in changes Buildbot's classes for the life of a master's process."""
-    stock = Patches.set
-
-    def set_until_the_end(patches, owner, hook, value):
-        if isinstance(owner, type):
-            monkeypatch.setattr(owner, hook.name, getattr(owner, hook.name))
-        stock(patches, owner, hook, value)
-
-    monkeypatch.setattr(Patches, "set", set_until_the_end)
-    monkeypatch.setattr(lost_workers, "install", functools.cache(lost_workers.install.__wrapped__))

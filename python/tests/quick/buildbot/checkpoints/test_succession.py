@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import sqlite3
 from dataclasses import asdict, replace
 
 import pytest
@@ -11,6 +10,8 @@ import pytest
 from holdfast.buildbot.separate.checkpoints import local, moves, reading, succession
 from holdfast.buildbot.separate.checkpoints.succession import Head, Membership, Own, Verdict
 from holdfast.buildbot.separate.checkpoints.tables import Tables
+
+from ..edges import Database
 
 HEAD = Head("site", "a", "a", "tenure", "first", parent_top=5, cluster="here", count=2, top=9)
 OWN = Own("a", Membership("site"), "first", 9)
@@ -54,10 +55,9 @@ def test_new_site_skips_the_ids_of_its_parent(membership):
 
 
 @pytest.fixture
-def tables(empty):
+def tables():
     """Has one incomplete buildset, which no checkpoint has."""
-    with contextlib.closing(sqlite3.connect(":memory:")) as database:
-        empty.backup(database)
+    with contextlib.closing(Database().sql) as database:
         database.execute("insert into buildsets (submitted_at) values (0)")
         yield Tables(database)
 

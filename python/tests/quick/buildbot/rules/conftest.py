@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import pytest
 
 from .masters import World
@@ -11,5 +9,4 @@ from .masters import World
 
 @pytest.fixture
 def world(tmp_path, monkeypatch):
-    with contextlib.closing(World(tmp_path, monkeypatch)) as made:
-        yield made
+    return World(tmp_path, monkeypatch)

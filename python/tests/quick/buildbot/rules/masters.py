@@ -7,23 +7,15 @@ A test owns the clock. Database calls run whole, in an order that a seed decides
 from __future__ import annotations
 
 import random
-import sqlite3
 from types import SimpleNamespace
 
-import sqlalchemy as sa
 from buildbot.config.master import MasterConfig
-from buildbot.db import enginestrategy
-from buildbot.db.model import Model
-from buildbot.db.pool import DBThreadPool
 from buildbot.master import BuildMaster
-from buildbot.process.buildstep import BuildStep
-from buildbot.util import eventual, sautils
-from twisted.internet import defer, task
+from twisted.internet import defer
 
 from holdfast.buildbot import Holdfast
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import ClusterSettings
-from holdfast.buildbot.gates import footprints
 from holdfast.buildbot.shared.database import members
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.ids import Ceilings
@@ -38,49 +30,13 @@ from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.standby import configuration, role
 from holdfast.buildbot.shared.standby.renames import Renames
 
+from ..edges import Database, Pool, Reactor, confine, result_of
+
 TICK_S = 0.25
 
 
 class Exited(Exception):
     """The master's process would have ended."""
-
-
-class Reactor(task.Clock):
-    """Runs the work of a thread at once. While ``is_holding``, the thread does not return."""
-
-    is_stopped = is_holding = False
-
-    def __init__(self):
-        super().__init__()
-        self.held = []
-
-    def getThreadPool(self):
-        return self
-
-    def callInThreadWithCallback(self, done, work):
-        result = work()
-        self.held.append(lambda: done(True, result))
-        if not self.is_holding:
-            self.held.pop()()
-
-    def callFromThread(self, function, *arguments):
-        self.callLater(0, function, *arguments)
-
-    def stop(self):
-        self.is_stopped = True
-
-
-class Pool:
-    """Queues the calls of one master."""
-
-    do_with_transaction = DBThreadPool.do_with_transaction
-
-    def __init__(self, engine):
-        self.engine, self.calls = engine, []
-
-    def do_with_engine(self, function, *arguments):
-        self.calls.append(call := defer.Deferred())
-        return call.addCallback(lambda _: function(self.engine, *arguments))
 
 
 class IdlePlugin(Holdfast):
@@ -121,8 +77,7 @@ class Master(BuildMaster):
         queue = self.mq.impl = HoldfastMQ()
         self.mq.produce, self.mq.startConsuming = queue.produce, queue.startConsuming
         db = self.db
-        db.pool = Pool(world.engine())
-        db.upsert = sautils.get_upsert_method(db.pool.engine)
+        Pool(self, world.database)
         db.configured_db_config = SimpleNamespace(db_url="", engine_kwargs={})
         self.rows, fences, prints, roles, claims, tops, ledgers = (Rows(db, -n) for n in range(7))
         remains, ceilings = Remains(db, prints, roles), Ceilings(db, tops)
@@ -197,33 +152,17 @@ class World:
 
     def __init__(self, path, monkeypatch):
         self.path, self.chance, self.running, self._count = path, random.Random(0), [], 0
-        self.clock = task.Clock()
+        self.clock = Reactor()
         self.configured = {}
         """Stands in for the registry's rows."""
         self.checks = [self._has_one_active_at_most]
-        self.sql = self._connect(isolation_level=None)
-        self._engines = {}
-        Model.metadata.create_all(self.engine(), checkfirst=False)
-        monkeypatch.setattr(
-            enginestrategy, "create_engine", lambda *_, **__: self.engine("AUTOCOMMIT")
-        )
+        self.database = Database()
+        self.database.serve_heartbeats(monkeypatch)
+        self.sql = self.database.query
+        confine(monkeypatch, self.clock)
         monkeypatch.setattr(members, "end_process", self._exit)
         monkeypatch.setattr(role, "time", SimpleNamespace(monotonic=self.clock.seconds))
         monkeypatch.setattr(configuration, "threads", SimpleNamespace(deferToThread=defer.execute))
-        monkeypatch.setattr(eventual._theSimpleQueue, "_reactor", self.clock)
-        # Each role patches this class for good.
-        monkeypatch.setattr(footprints, "BuildStep", type("Step", (BuildStep,), {}))
-
-    def close(self):
-        self.clock.advance(0)
-        self.sql.close()
-
-    def engine(self, level="SERIALIZABLE"):
-        if level not in self._engines:
-            options = {"creator": self._connect, "poolclass": sa.NullPool, "isolation_level": level}
-            self._engines[level] = sa.create_engine("sqlite://", **options)
-            self._engines[level].optimal_thread_pool_size = 1
-        return self._engines[level]
 
     def join(self, masterid=None, supervisor=None):
         """Adds a master that is not configured yet."""
@@ -249,11 +188,11 @@ class World:
                 pass
 
     def result(self, work):
-        results = []
-        defer.ensureDeferred(work).addBoth(results.append)
-        while not results:
-            assert self._run_a_call(), "it waits for something else than the database"
-        return getattr(results[0], "raiseException", lambda: results[0])()
+        return result_of(work, self._until)
+
+    def _until(self, is_met):
+        while not is_met() and self._run_a_call():
+            pass
 
     def _run_a_call(self):
         queues = [one.db.pool.calls for one in self.running if one.db.pool.calls]
@@ -265,9 +204,6 @@ class World:
 
     def _has_one_active_at_most(self):
         assert sum(one.state == "active" for one in self.running) <= 1
-
-    def _connect(self, **options):
-        return sqlite3.connect(f"file:{self.path}?mode=memory&cache=shared", uri=True, **options)
 
     def _exit(self, master, code):
         self.running.remove(master)

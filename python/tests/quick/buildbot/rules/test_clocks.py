@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from holdfast.buildbot.core import timers, watchdog
 from holdfast.buildbot.shared.database import sqlite_unchanged
 
-from .masters import Reactor
+from ..edges import Reactor
 
 
 @pytest.mark.parametrize("step_s", [-300, 300])

@@ -22,10 +22,10 @@ def add(master, table):
 
 def beats(world):
     """Returns how many members write in a round of beats."""
-    before = set(world.sql.execute("SELECT * FROM object_state"))
+    before = set(world.sql("SELECT * FROM object_state"))
     for one in world.running:
         one.membership.beat(None)
-    return len(set(world.sql.execute("SELECT * FROM object_state")) - before)
+    return len(set(world.sql("SELECT * FROM object_state")) - before)
 
 
 @pytest.mark.parametrize("cause", ["an heir", "a namesake", "a restored database"])
@@ -39,13 +39,13 @@ def test_master_exits_in_place_of_a_write_after(world, cause, act):
         world.join(master.masterid)
     else:
         forget = "UPDATE object_state SET value_json = '0' WHERE name = ?"
-        world.sql.execute(forget, master.membership.fences)
+        world.sql(forget, *master.membership.fences)
     with pytest.raises(Exited, match="75"):
         master.write(master.rows.put, "value", "2") if act == "write" else master.membership.beat(
             None
         )
-    stored = world.sql.execute("SELECT value_json FROM object_state WHERE name = 'value'")
-    assert stored.fetchall() == [("1",)]
+    stored = world.sql("SELECT value_json FROM object_state WHERE name = 'value'")
+    assert stored == ["1"]
 
 
 def test_epoch_of_a_master_that_has_beaten_since_does_not_end(world):
@@ -72,7 +72,7 @@ def test_twins_on_sqlite_write_only_news_and_answers_to_a_knock(world):
 def test_twin_beats_for_a_member_that_needs_it(world, edit):
     world.running = [world.join(supervisor=Supervisor()) for _ in range(2)][:1]
     change = "UPDATE object_state SET value_json = replace(value_json, ?, ?) WHERE name = '2'"
-    world.sql.execute(change, edit)
+    world.sql(change, *edit)
     assert [beats(world), beats(world)] == [1, 1]
 
 
@@ -98,7 +98,7 @@ def test_ids_that_a_scheduler_has_seen_do_not_come_again(world, table, kept):
     ledger = master.write(master.feed.read_ledger, 1, "scheduler")
     assert [add(master, table) for _ in range(10)] == list(range(1, 11))
     world.result(master.feed.list([ledger]))
-    world.sql.execute(f"DELETE FROM {table} WHERE rowid > {kept}")
+    world.sql(f"DELETE FROM {table} WHERE rowid > {kept}")
     world.result(other.feed.open_ledgers([1]))
     world.result(other.feed.list([ledger]))
     assert [add(other, table), add(master, table)] == [11, 12]

@@ -80,7 +80,8 @@ def rename(world, new=(NEW,)):
         world.result(master.feed.open_ledgers(ids))
     world.result(old.db.pool.do(old.claims.schedulers.claim, OLD, old.masterid))
     columns = "author, comments, when_timestamp, sourcestampid"
-    world.sql.executemany(f"INSERT INTO changes ({columns}) VALUES ('', '', 0, 1)", [()] * 4)
+    for _ in range(4):
+        world.sql(f"INSERT INTO changes ({columns}) VALUES ('', '', 0, 1)")
     return old, heir
 
 
@@ -123,8 +124,9 @@ def test_work_that_the_old_scheduler_waits_for_is_left_to_the_new(world, timer, 
     old, heir = rename(world)
     service = SimpleNamespace(serviceid=NEW, treeStableTimer=timer)
     heir.claims.holders = lambda _: [] if timer == "unknown" else [SimpleNamespace(service=service)]
-    world.sql.execute("INSERT INTO scheduler_changes VALUES (?, 2, 1)", [OLD])
-    world.sql.executemany("INSERT INTO buildsets (submitted_at, complete) VALUES (0, ?)", "1101")
+    world.sql("INSERT INTO scheduler_changes VALUES (?, 2, 1)", OLD)
+    for complete in (1, 1, 0, 1):
+        world.sql("INSERT INTO buildsets (submitted_at, complete) VALUES (0, ?)", complete)
     handle(old, 4), handle(old, 4, "buildsets")
     world.wait()
     assert (left_for_the_new(heir), left_for_the_new(heir, "buildsets")) == (left, [3])

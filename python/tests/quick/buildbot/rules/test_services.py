@@ -74,7 +74,7 @@ def test_role_moves_in_spite_of_a_reconfiguration_which_then_opens_nothing(world
     world.result(source.setServiceParent(old.change_svc))
     assert source.active
     old.begin_build()
-    old.reactor.is_holding = place == "master.cfg"
+    old.reactor.threads.is_holding = place == "master.cfg"
     old.before_services = hang if place == "builders" else None
     if place == "source":
         old.after_services = lambda: source.reconfigServiceWithSibling(Source(lambda: hang))
@@ -89,7 +89,7 @@ def test_role_moves_in_spite_of_a_reconfiguration_which_then_opens_nothing(world
     def has_nothing_open_beside_its_heir():
         if heir.state == "active":
             assert not any([source.active, *(one.running for one in services)])
-            assert world.sql.execute("SELECT * FROM changesource_masters").fetchall() == []
+            assert world.sql("SELECT * FROM changesource_masters") == []
 
     world.checks.append(has_nothing_open_beside_its_heir)
     old.botmaster.cleanShutdown() if is_clean else old.begin_stop()
@@ -98,7 +98,7 @@ def test_role_moves_in_spite_of_a_reconfiguration_which_then_opens_nothing(world
     world.wait(10)
     assert (heir.state, successor.running) == ("active", True)
     assert old.initLock.locked == (is_clean and place in ("builders", "source"))
-    old.reactor.held.pop()() if place == "master.cfg" else hang.callback(None)
+    old.reactor.threads.held.pop()() if place == "master.cfg" else hang.callback(None)
     world.wait()
     assert not old.initLock.locked
 

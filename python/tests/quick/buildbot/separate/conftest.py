@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import pytest
 
 from holdfast.buildbot.separate.layout import Separate
 
-from .surroundings import Log, Sqlite
+from ..edges import Log
 from .world import World
-
-
-@pytest.fixture(scope="session")
-def _sqlite():
-    with contextlib.closing(Sqlite()) as made:
-        yield made
 
 
 @pytest.fixture(scope="session")
@@ -24,14 +16,13 @@ def _basedir(tmp_path_factory):
 
 
 @pytest.fixture
-def world(request, cluster, client, _sqlite, _basedir, monkeypatch):
+def world(request, cluster, client, _basedir, monkeypatch):
     """The test fails if its master cannot stop, or logs a traceback that the test does not take."""
     request.getfixturevalue("slow_nodes")
-    with contextlib.closing(Log()) as log:
-        made = World(cluster, client, _sqlite.emptied(), _basedir, log, monkeypatch)
+    with Log().recording() as log:
+        made = World(cluster, client, _basedir, log, monkeypatch)
         yield made
         made.close()
-        assert not log.failures, log.failures[0].getTraceback()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Stand-ins for a master's reactor, database threads, network and log file.
+"""Stand-ins for a master's reactor, database threads and network.
 
 Answers of the database and the cluster arrive in the order of the calls, and take no time on the
 reactor's clock. So the load of the machine ends no time-out.
@@ -7,17 +7,11 @@ reactor's clock. So the load of the machine ends no time-out.
 # ruff: noqa: N802
 from __future__ import annotations
 
-import gc
 import math
 import queue
-import sqlite3
-import threading
 
 import sqlalchemy as sa
-from buildbot.db.model import Model
-from buildbot.db.pool import DBThreadPool
-from twisted.internet import defer, task
-from twisted.logger import formatEvent, globalLogPublisher
+from twisted.internet import defer
 
 from holdfast._claim_watch import ClaimWatch
 from holdfast._engine import loop
@@ -27,6 +21,8 @@ from holdfast.buildbot.core import cluster
 from holdfast.buildbot.separate import layout
 from holdfast.errors import LimitReached, NotApplied, OtherCluster, SessionExpired
 from tests.support.scale import HANG
+
+from .. import edges
 
 TURNS_MAX = 2000
 """A master that takes more turns in one instant is in a busy loop."""
@@ -52,12 +48,11 @@ def other_cluster():
     return OtherCluster("OTHER_CLUSTER", "the cluster was replaced")
 
 
-class Reactor(task.Clock):
-    """Runs on the test's thread, and only when the test says so."""
+class Reactor(edges.Reactor):
+    """Also takes calls from the real thread of the cluster's client."""
 
     def __init__(self):
-        super().__init__()
-        self.advance(1_000_000)
+        super().__init__(1_000_000)
         self.unanswered = set()
         """The claims that the cluster has neither granted nor queued yet."""
         self._turns = queue.SimpleQueue()
@@ -82,64 +77,31 @@ class Reactor(task.Clock):
             self.settle()
 
 
-class Sqlite:
-    """One database in memory for all tests, so that each statement is compiled only once."""
+class Pool(edges.Pool):
+    """Runs each database call in a later turn of the reactor, and counts it."""
 
-    def __init__(self):
-        self._used, self._empty = sqlite3.connect(":memory:"), sqlite3.connect(":memory:")
-        options = {"creator": lambda: self._used, "poolclass": sa.StaticPool}
-        self._engine = sa.create_engine("sqlite://", **options)
-        Model.metadata.create_all(self._engine, checkfirst=False)
-        self._used.backup(self._empty)
+    def __init__(self, master):
+        super().__init__(master, edges.Database())
+        self.count, self.error, self._text, self._is_hung = 0, None, "", False
+        sa.event.listen(self.engine, "before_cursor_execute", self._check)
 
-    def emptied(self):
-        self._empty.backup(self._used)
-        return self._engine
-
-    def close(self):
-        self._engine.dispose()
-        self._empty.close()
-
-
-class Pool:
-    """Runs each database call in a later turn of the reactor."""
-
-    do_with_transaction = DBThreadPool.do_with_transaction
-
-    def __init__(self, engine, reactor):
-        self.engine, self._reactor = engine, reactor
-        self.calls = 0
-        self.error, self._text = None, ""
-        self._hung = None
-        sa.event.listen(engine, "before_cursor_execute", self._check)
-
-    def close(self):
-        sa.event.remove(self.engine, "before_cursor_execute", self._check)
-
-    def do(self, function, *arguments, **options):
-        def run(_result):
-            with self.engine.connect() as conn:
-                return function(conn, *arguments, **options)
-
-        self.calls += 1
-        call = defer.Deferred()
-        if self._hung is None:
-            self._reactor.callFromThread(call.callback, None)
-        else:
-            self._hung.append(call)
-        return call.addCallback(run)
+    def do_with_engine(self, function, *arguments):
+        self.count += 1
+        if not self._is_hung:
+            self.reactor.callFromThread(self.run_a_call)
+        return super().do_with_engine(function, *arguments)
 
     def fail(self, text="", error=outage):
         """Fails the statements that contain a text."""
         self._text, self.error = text, error
 
     def hang(self):
-        self._hung = []
+        self._is_hung = True
 
     def mend(self):
-        for call in self._hung or ():
-            self._reactor.callFromThread(call.callback, None)
-        self.error = self._hung = None
+        for _ in self.calls:
+            self.reactor.callFromThread(self.run_a_call)
+        self.error, self._is_hung = None, False
 
     def _check(self, _conn, _cursor, statement, *_more):
         if self.error and self._text in statement:
@@ -240,32 +202,3 @@ class Network:
         holding = self._open_ended(hold, plugins_cluster, lease, source_id, told_to_wait)
         self._reactor.unanswered.add(holding)
         return holding.addCallback(granted).addBoth(answered)
-
-
-class Log:
-    """What the test's thread writes to Twisted's log."""
-
-    def __init__(self):
-        self.lines, self.failures = [], []
-        self._thread = threading.get_ident()
-        # The Deferreds of earlier tests log their errors when they are collected.
-        gc.disable()
-        globalLogPublisher.addObserver(self._observe)
-
-    def close(self):
-        globalLogPublisher.removeObserver(self._observe)
-        gc.enable()
-
-    def count(self, text):
-        return sum(text in line for line in self.lines)
-
-    def take_errors(self):
-        """Returns the types of the errors that were logged with a traceback since the last call."""
-        failures, self.failures = self.failures, []
-        return [failure.type for failure in failures]
-
-    def _observe(self, event):
-        if threading.get_ident() == self._thread:
-            self.lines.append(formatEvent(event))
-            if failure := event.get("log_failure") or event.get("failure"):
-                self.failures.append(failure)

@@ -65,8 +65,8 @@ def test_value_that_an_operator_has_deleted_stays_deleted(world, value):
 
 
 def test_reading_an_unchanged_value_needs_no_database(world, value):
-    calls = world.database.calls
-    assert (value.get(), world.database.calls) == (1, calls)
+    calls = world.database.count
+    assert (value.get(), world.database.count) == (1, calls)
 
 
 def test_copy_catches_up_after_an_outage_of_the_database(world, value):

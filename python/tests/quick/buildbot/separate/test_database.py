@@ -68,12 +68,12 @@ def test_buildbots_table_lists_exactly_the_owned_sources(world):
 def test_simultaneous_claims_share_a_check(world):
     database, _ = watch(world)
     world.database.hang()
-    world.database.calls = 0
+    world.database.count = 0
     outcomes = [world.begin(database.look()) for _ in range(10)]
     world.database.mend()
     world.settle()
     assert outcomes == [[True]] * 10
-    assert world.database.calls <= 4
+    assert world.database.count <= 4
 
 
 @pytest.mark.parametrize(

@@ -9,10 +9,8 @@ import sqlalchemy as sa
 from buildbot.config.master import MasterConfig
 from buildbot.db.model import Model
 from buildbot.master import BuildMaster
-from buildbot.util import eventual, sautils
 from buildbot.util.service import MasterService
 from twisted.internet import defer
-from twisted.python.failure import Failure
 
 from holdfast._engine import task
 from holdfast.buildbot import Holdfast
@@ -21,6 +19,7 @@ from holdfast.buildbot.core.watchdog import Watchdog
 from holdfast.instance import Instance
 from tests.support.scale import HANG, NEVER
 
+from ..edges import confine, result_of
 from .services import SOURCE, Poller
 from .surroundings import Network, Pool, Reactor
 
@@ -30,11 +29,10 @@ ME, RIVAL = "me", "rival"
 class Master(BuildMaster):
     """Starts and stops in Buildbot's order, but installs no signal handlers."""
 
-    def __init__(self, basedir, reactor, pool):
+    def __init__(self, basedir, reactor):
         super().__init__(str(basedir), reactor=reactor)
         self.name = ME
         self.services = [self.change_svc, self.scheduler_manager, self.mq, self.service_manager]
-        self.db.pool, self.db.upsert = pool, sautils.get_upsert_method(pool.engine)
 
     async def open(self):
         await self.mq.setup()
@@ -56,24 +54,22 @@ class Master(BuildMaster):
 class World:
     """Each action returns when the master is idle again."""
 
-    def __init__(self, cluster, client, engine, basedir, log, monkeypatch):
+    def __init__(self, cluster, client, basedir, log, monkeypatch):
         self.client, self.log, self._cluster = client, log, cluster
         self.reactor = Reactor()
         self.settle, self.wait = self.reactor.settle, self.reactor.wait
         self.network = Network(self.reactor, client, monkeypatch)
-        self.database = Pool(engine, self.reactor)
-        monkeypatch.setattr(eventual, "_theSimpleQueue", eventual._SimpleCallQueue())
-        eventual._setReactor(self.reactor)
+        confine(monkeypatch, self.reactor)
         # Its thread measures real time.
         monkeypatch.setattr(Watchdog, "start", lambda _self: None)
-        self.master = Master(basedir, self.reactor, self.database)
+        self.master = Master(basedir, self.reactor)
+        self.database = Pool(self.master)
         self.stock_state = self.master.db.state
         self.result(self.master.open())
 
     def close(self):
         self.network.mend()
         self.database.mend()
-        self.database.close()
         self.settle()
         if self.master.running:
             self.result(self.master.stop())
@@ -86,11 +82,7 @@ class World:
         return outcome
 
     def result(self, work):
-        outcome = self.begin(work)
-        assert outcome, "it waits for something other than the database and the cluster"
-        if isinstance(outcome[0], Failure):
-            outcome[0].raiseException()
-        return outcome[0]
+        return result_of(work, lambda _: self.settle())
 
     def configuring(self, *sources, schedulers=(), has_plugin=True, **settings):
         config = MasterConfig()

@@ -19,9 +19,9 @@ from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.retries.progress import Progress
 from holdfast.buildbot.shared.retries.records import Records
 
+from ..edges import nothing
 from .masters import Site
 from .services import sources
-from .stand_ins import nothing
 
 
 def step(name: str, command: Any = "make", kind: type = ShellCommand, **options: Any) -> Any:

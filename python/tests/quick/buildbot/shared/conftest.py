@@ -3,34 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import gc
 
 import pytest
 
 from holdfast.buildbot.shared.retries import workers
 
+from ..edges import Log
 from .builds import Builds, Command
-from .masters import Database, Site
-
-
-@pytest.fixture(scope="package")
-def _database():
-    with contextlib.closing(Database()) as made:
-        yield made
+from .masters import Site
 
 
 @pytest.fixture
-def site(_database, tmp_path_factory, monkeypatch):
-    """Fails if a master has logged an error that the test has not taken."""
+def site(tmp_path_factory, monkeypatch):
     directory = tmp_path_factory.getbasetemp()
-    # The garbage of other tests may log errors when it is collected.
-    gc.disable()
-    try:
-        with contextlib.closing(Site(_database, directory, monkeypatch)) as made:
-            yield made
-            assert not made.failures, made.failures[0].getTraceback()
-    finally:
-        gc.enable()
+    with Log().recording() as log, contextlib.closing(Site(directory, log, monkeypatch)) as made:
+        yield made
 
 
 @pytest.fixture

@@ -6,59 +6,29 @@ A test owns the clock. Database calls run whole and one at a time, on SQLite in 
 from __future__ import annotations
 
 import json
-import sqlite3
-import threading
 from types import SimpleNamespace
 
 import buildbot.master
-import sqlalchemy as sa
 from buildbot.changes.base import ChangeSource
 from buildbot.config.master import MasterConfig
-from buildbot.db import enginestrategy
-from buildbot.db.model import Model
 from buildbot.interfaces import IScheduler
-from buildbot.util import eventual, sautils
-from twisted.internet import defer, task
-from twisted.logger import formatEvent, globalLogPublisher
+from twisted.internet import defer
 
 from holdfast.buildbot import Holdfast
 from holdfast.buildbot.core.loops import SWEEP_S
 from holdfast.buildbot.core.outage import Withheld
-from holdfast.buildbot.gates import lost_workers
 from holdfast.buildbot.shared import layout
 from holdfast.buildbot.shared.database import configured, dialects, feed, members, transactions
-from holdfast.buildbot.shared.retries import resume
 from holdfast.buildbot.shared.services import registry, scheduler
 
-from .stand_ins import Cluster, Heartbeat, Link, Pool, Reactor, nothing
+from ..edges import Database, Pool, Reactor, confine, nothing, result_of
+from .stand_ins import Cluster, Heartbeat, Link
 
 START = 1_800_000_000
 """The time at which each site starts: a full hour."""
 RIVAL = 99
 """The id of a master that exists only in the tables of claims."""
 STEPS_MAX = 5_000
-
-
-class Database:
-    """All tests use one engine, which compiles each statement once."""
-
-    def __init__(self):
-        self.sql, self._empty = sqlite3.connect(":memory:"), sqlite3.connect(":memory:")
-        self.engine = sa.create_engine(
-            "sqlite://", creator=lambda: self.sql, poolclass=sa.StaticPool
-        )
-        self.engine.optimal_thread_pool_size = 1
-        self.engine_of_beats = self.engine.execution_options(isolation_level="AUTOCOMMIT")
-        self.engine_of_beats.dispose = nothing
-        Model.metadata.create_all(self.engine, checkfirst=False)
-        self.sql.backup(self._empty)
-
-    def clear(self):
-        self._empty.backup(self.sql)
-
-    def close(self):
-        self.engine.dispose()
-        self._empty.close()
 
 
 class Master(buildbot.master.BuildMaster):
@@ -68,15 +38,16 @@ class Master(buildbot.master.BuildMaster):
 
     def __init__(self, site, name):
         loader = SimpleNamespace(loadConfig=lambda: self.next_config)
-        super().__init__(str(site.path), reactor=Reactor(), config_loader=loader)
+        super().__init__(
+            str(site.path), reactor=Reactor(site.clock.seconds()), config_loader=loader
+        )
         self.site, self.name = site, name
-        self.reactor.advance(site.clock.seconds())
+        self.reactor.beat = nothing
         managers = (self.change_svc, self.scheduler_manager, self.service_manager)
         self.services = [x for x in self.services if x in (self.botmaster, self.mq, *managers)]
         db = self.db
         db.services, db.setup = [], nothing
-        db.pool = Pool(site.database.engine, self.reactor)
-        db.upsert = sautils.get_upsert_method(db.pool.engine)
+        Pool(self, site.database)
         db.configured_db_config = site.result(self.get_db_config(self.config))
 
     def configure(self, *services, is_stock=False, supervisor=None, **settings):
@@ -120,44 +91,36 @@ class Master(buildbot.master.BuildMaster):
 class Site:
     """``running`` are the masters that get time. Take one out to freeze or kill it."""
 
-    def __init__(self, database, path, monkeypatch):
-        database.clear()
-        self.database, self.path, self.cluster = database, path, Cluster()
-        self.running, self.log, self.failures, self._masters, self._pauses = [], [], [], [], []
-        self.clock = task.Clock()
-        self.clock.advance(START)
+    def __init__(self, path, log, monkeypatch):
+        self.database, self.path, self.cluster = Database(), path, Cluster()
+        self.running, self._masters, self._pauses = [], [], []
+        self.failures, self.said, self.take_errors = log.failures, log.count, log.take_errors
+        self.clock, self.sql, self.log = Reactor(START), self.database.query, log.lines
+        self.database.serve_heartbeats(monkeypatch)
+        confine(monkeypatch, self.clock)
         self.sql("INSERT INTO builders (name, name_hash) VALUES ('b', 'b')")
         time = SimpleNamespace(time=self.clock.seconds, monotonic=self.clock.seconds)
         for owner, name, value in [
             *((module, "time", time) for module in (configured, feed, registry, scheduler)),
-            (eventual, "_theSimpleQueue", type(eventual._theSimpleQueue)()),
             (layout, "Link", Link),
             (layout, "Heartbeat", Heartbeat),
-            (enginestrategy, "create_engine", lambda *_, **__: database.engine_of_beats),
             (dialects, "unfit", nothing),
             (members, "end_process", self._exit),
-            # These would outlive the test: a thread, signal handlers, and patches of classes.
+            # Its thread would outlive the test.
             (transactions.Transactions, "hurry", nothing),
-            (buildbot.master, "signal", SimpleNamespace(signal=nothing, SIGTERM=None)),
-            (buildbot.master.monkeypatches, "patch_all", nothing),
-            (lost_workers, "install", nothing),
-            (resume, "Build", type("Build", (resume.Build,), {})),
         ]:
             monkeypatch.setattr(owner, name, value)
-        eventual._setReactor(self.clock)
-        self._thread = threading.current_thread()
-        globalLogPublisher.addObserver(self._logged)
 
     def close(self):
         """Lets all work in hand end, so that none goes on when it is collected."""
-        try:
-            while self._pauses:
-                self._pauses.pop().end()
-            for _ in range(STEPS_MAX):
-                if not any(one.db.pool.run_a_call() for one in self._masters):
-                    break
-        finally:
-            globalLogPublisher.removeObserver(self._logged)
+        count = len(self.failures)
+        while self._pauses:
+            self._pauses.pop().end()
+        for _ in range(STEPS_MAX):
+            if not any(one.db.pool.run_a_call() for one in self._masters):
+                break
+        # The fence refuses the work of masters that the test has killed.
+        del self.failures[count:]
 
     def boot(self, *services, name=None, **options):
         """Begins the start of a master."""
@@ -213,14 +176,7 @@ class Site:
         return results
 
     def result(self, work):
-        results = []
-        defer.ensureDeferred(work).addBoth(results.append)
-        self.until(lambda: results)
-        return getattr(results[0], "raiseException", lambda: results[0])()
-
-    def sql(self, statement, *values):
-        with self.database.sql as conn:
-            return [row if row[1:] else row[0] for row in conn.execute(statement, values)]
+        return result_of(work, self.until)
 
     def statements(self, text, during):
         """Returns the statements with a text that run during a call."""
@@ -258,26 +214,12 @@ class Site:
         for kind in ("scheduler", "changesource"):
             self.sql(f"DELETE FROM {kind}_masters")
 
-    def said(self, text):
-        """Counts the lines of the log that have a text."""
-        return sum(text in line for line in self.log)
-
-    def take_errors(self):
-        errors = [one.type for one in self.failures]
-        self.failures.clear()
-        return errors
-
     def _step(self):
         clocks = [self.clock, *(one.reactor for one in self.running)]
         due = [x for x in clocks if any(call.getTime() <= x.seconds() for call in x.calls)]
         for clock in due:
             clock.advance(0)
         return bool(due) or sum(one.db.pool.run_a_call() for one in self.running) > 0
-
-    def _logged(self, event):
-        if threading.current_thread() is self._thread:
-            self.log.append(formatEvent(event))
-            self.failures += filter(None, [event.get("log_failure") or event.get("failure")])
 
     def _exit(self, master, code):
         master.exit_code = code

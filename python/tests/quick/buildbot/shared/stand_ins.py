@@ -1,9 +1,6 @@
-"""Stand-ins for a master's threads, child processes and cluster."""
+"""Stand-ins for a master's heartbeat, cluster and supervisor."""
 
-# ruff: noqa: N802
 from __future__ import annotations
-
-from types import SimpleNamespace
 
 from twisted.internet import defer
 
@@ -11,46 +8,9 @@ from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
 from holdfast.buildbot.shared.database.members import HeldLease, Leases
 from holdfast.errors import HoldfastError
-from tests.quick.buildbot.rules import masters
 
-
-def nothing(*_, **__):
-    pass
-
-
-class Reactor(masters.Reactor):
-    """Starts no process. A test writes the output of the newest one to ``child``."""
-
-    beat = nothing
-
-    def callWhenRunning(self, function, *arguments):
-        function(*arguments)
-
-    def spawnProcess(self, protocol, *_, **__):
-        self.child = protocol
-        return SimpleNamespace(
-            signalProcess=lambda _: self.callLater(0, protocol.processEnded, None)
-        )
-
-
-class Pool(masters.Pool):
-    stop = nothing
-
-    def __init__(self, engine, reactor):
-        super().__init__(engine)
-        self.reactor = reactor
-
-    def do(self, function, *arguments, **named):
-        def connected(engine):
-            with engine.connect() as conn:
-                return function(conn, *arguments, **named)
-
-        return self.do_with_engine(connected)
-
-    def run_a_call(self):
-        if has_call := bool(self.calls):
-            self.calls.pop(0).callback(None)
-        return has_call
+from ..edges import nothing
+from ..rules import masters
 
 
 class Heartbeat:
