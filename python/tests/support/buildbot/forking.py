@@ -1,4 +1,4 @@
-"""Starts masters as forks of a *parent*: a process that has already imported Buildbot.
+"""Runs ``buildbot`` as a fork of a *parent*: a process that has already imported Buildbot.
 
 The imports are most of a start. A parent never imports Holdfast, so each master loads the plugin
 as a user's master does, also that of a release.
@@ -9,12 +9,15 @@ are several parents: two running masters have different ones, and so have two ru
 
 from __future__ import annotations
 
+import functools
 import gc
 import importlib
+import json
 import os
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from pathlib import Path
@@ -28,8 +31,22 @@ _IMPORTED = (
     "buildbot.scripts.start",
     "buildbot.master",
     "buildbot.plugins",
+    "buildbot.changes.gerritchangesource",
+    "buildbot.changes.gitpoller",
+    "buildbot.changes.svnpoller",
+    "buildbot.process.factory",
+    "buildbot.reporters.irc",
+    "buildbot.schedulers.basic",
     "buildbot.schedulers.forcesched",
+    "buildbot.schedulers.timed",
     "buildbot.steps.shell",
+    "buildbot.steps.transfer",
+    "buildbot.worker.docker",
+    "buildbot.worker.kubernetes",
+    "buildbot_worker.bot",
+    "buildbot_www",
+    "google.protobuf.internal.builder",
+    "psycopg2.extras",
     "sqlalchemy.dialects.postgresql.psycopg2",
     "twisted.scripts.twistd",
 )
@@ -52,8 +69,17 @@ class Parents:
         last = self._latest.get(path)
         busy = [one.parent for one in list(self._latest.values()) if one.poll() is None]
         others = [one for one in self._parents if last is None or one is not last.parent]
-        self._latest[path] = Fork(min(others, key=busy.count), path)
+        self._latest[path] = Fork(min(others, key=busy.count), ["start", "--nodaemon", str(path)])
         return self._latest[path]
+
+    def run(self, arguments: list[str]) -> tuple[int, str]:
+        """Runs a command to its end; returns its exit code and its output."""
+        with tempfile.NamedTemporaryFile("r") as output:
+            fork = Fork(self._parents[0], arguments, output.name)
+            try:
+                return fork.wait(HANG), output.read()
+            finally:
+                fork.kill()
 
     def close(self) -> None:
         """Ends all processes, and waits for them, so that their CPU time counts."""
@@ -65,11 +91,11 @@ class Parents:
 
 
 class Fork:
-    """``buildbot start --nodaemon``, with the part of ``Popen`` that tests use."""
+    """A process of ``buildbot``, with the part of ``Popen`` that tests use."""
 
-    def __init__(self, parent: _Parent, path: Path) -> None:
+    def __init__(self, parent: _Parent, arguments: list[str], output: str = os.devnull) -> None:
         self.parent = parent
-        self.pid = parent.ask("start", path)
+        self.pid = parent.ask("run", json.dumps([arguments, output]))
         self.returncode: int | None = None
         self._lock = threading.Lock()
 
@@ -83,7 +109,7 @@ class Fork:
         began = time.monotonic()
         while (code := self.poll()) is None:
             if timeout is not None and time.monotonic() - began > timeout:
-                raise subprocess.TimeoutExpired(f"master {self.pid}", timeout)
+                raise subprocess.TimeoutExpired(f"buildbot, pid {self.pid}", timeout)
             time.sleep(0.01)
         return code
 
@@ -144,6 +170,10 @@ def serve() -> None:
         importlib.import_module(name)
     for name in sys.modules["buildbot.data.connector"].DataConnector.submodules:
         importlib.import_module(name)
+    # Buildbot would read the metadata of all packages again for each kind of plugin.
+    plugins = sys.modules["buildbot.plugins.db"]
+    plugins.entry_points = functools.cache(plugins.entry_points)
+    plugins.entry_points()
     assert "holdfast" not in sys.modules
     assert threading.active_count() == 1
     gc.freeze()
@@ -155,20 +185,20 @@ def serve() -> None:
             print(pid, flush=True)
         else:
             signal.signal(signal.SIGINT, on_interrupt)
-            _become_master(argument)
+            _become_buildbot(*json.loads(argument))
 
 
-def _become_master(path: str) -> NoReturn:
+def _become_buildbot(arguments: list[str], output: str) -> NoReturn:
     from buildbot.scripts.runner import run
     from twisted.internet import reactor
 
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for standard in range(3):
-        os.dup2(nothing, standard)
-    os.close(nothing)
+    for standard, path in enumerate((os.devnull, output, output)):
+        file = os.open(path, os.O_RDWR | os.O_APPEND)
+        os.dup2(file, standard)
+        os.close(file)
     # Importing Buildbot has made the reactor. Forks must not share its epoll set or its pipe.
     reactor._poller.close()
     reactor.waker.connectionLost(None)
     reactor.__init__()
-    sys.argv[1:] = ["start", "--nodaemon", path]
+    sys.argv[1:] = arguments
     sys.exit(run())

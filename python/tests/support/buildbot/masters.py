@@ -105,10 +105,13 @@ class Site:
 
     def run(self, *arguments):
         """Runs a ``buildbot`` command, which must succeed."""
-        done = subprocess.run(
-            [*BUILDBOT, *arguments], env=self.env(), capture_output=True, text=True, timeout=HANG
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
+        if self._can_fork():
+            code, output = self._parents.run(list(arguments))
+        else:
+            options = {"env": self.env(), "capture_output": True, "text": True, "timeout": HANG}
+            done = subprocess.run([*BUILDBOT, *arguments], **options)
+            code, output = done.returncode, done.stdout + done.stderr
+        assert code == 0, output
 
     def env(self):
         """Environment of Buildbot's programs."""
@@ -120,7 +123,7 @@ class Site:
 
     @contextlib.contextmanager
     def forking(self):
-        """Inside the block, masters start as forks, unless a test changes what they inherit."""
+        """Inside the block, Buildbot runs in forks, unless a test changes what they inherit."""
         self._parents = Parents(self.env())
         try:
             yield
@@ -130,11 +133,10 @@ class Site:
 
     def launch(self, path):
         """Starts the master in a directory; returns its process."""
-        env = self.env()
-        if self._parents is not None and self._parents.can_serve(env):
+        if self._can_fork():
             return self._parents.fork(path)
         quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        return subprocess.Popen([*BUILDBOT, "start", "--nodaemon", str(path)], env=env, **quiet)
+        return subprocess.Popen([*BUILDBOT, "start", "--nodaemon", str(path)], env=self.env(), **quiet)
 
     def master(self, name, config, base=CONFIG):
         """A new master, not started."""
@@ -143,6 +145,9 @@ class Site:
         master = Master(self, path)
         master.configure(config, base)
         return master
+
+    def _can_fork(self):
+        return self._parents is not None and self._parents.can_serve(self.env())
 
     def _install(self):
         """Writes a wheel's metadata, so that ``util.Holdfast`` is found as it is for users."""

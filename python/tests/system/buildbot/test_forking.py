@@ -28,3 +28,9 @@ def test_hash_seeds_differ_and_a_new_variable_arrives(
         assert a.process.returncode == 0
         monkeypatch.setenv("FLAVOUR", "sweet")
         assert a.start().wait_running().ask("import os; return os.getenv('FLAVOUR')") == "sweet"
+
+
+def test_command_that_fails_is_noticed_with_its_output(site: Site) -> None:
+    master = site.master("forking-broken", "1 / 0")
+    with pytest.raises(AssertionError, match="division by zero"):
+        site.run("checkconfig", str(master.path))
