@@ -136,7 +136,9 @@ class Site:
         if self._can_fork():
             return self._parents.fork(path)
         quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        return subprocess.Popen([*BUILDBOT, "start", "--nodaemon", str(path)], env=self.env(), **quiet)
+        return subprocess.Popen(
+            [*BUILDBOT, "start", "--nodaemon", str(path)], env=self.env(), **quiet
+        )
 
     def master(self, name, config, base=CONFIG):
         """A new master, not started."""

@@ -19,8 +19,9 @@ from buildbot.process.results import RETRY, SUCCESS
 from buildbot.worker import Worker
 
 from holdfast.buildbot import Holdfast, HoldfastLock
-from holdfast.buildbot.locks import hooks
+from holdfast.buildbot.locks import calls, hooks
 from tests.support.checkout import ROOT
+from tests.support.scale import bound
 
 from .lock_bench import counting, exclusive
 
@@ -100,9 +101,20 @@ def test_builds_count_with_others_and_take_turns_with_them(bench):
     bench.finish("second")
 
 
-# guarantee: lost-locks-are-reported
-def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(bench):
+@pytest.fixture
+def _no_grace(bench):
+    """A cut stops a build after one lease. ``STOP_S`` then bounds the time to end its command."""
+    setting = f"import {calls.__name__} as calls; calls.STOP_S = "
+    assert bench.master.ask(f"{setting}{bound(calls.STOP_S)}") is None
     bench.reconfigure(build_grace=0)
+    yield
+    assert bench.master.ask(f"{setting}{calls.STOP_S}") is None
+    bench.reconfigure()
+
+
+# guarantee: lost-locks-are-reported
+@pytest.mark.usefixtures("_no_grace")
+def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(bench):
     request = bench.request("shell", "shell", locks=[exclusive("cut")])
     bench.enters("shell")
     command = Path("/proc", (bench.master.path / "inside/shell").read_text().strip())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.support.scale import lasting
 from tests.system.buildbot.mocks import IrcServer
 
 PAST_RECONNECT = """
@@ -13,7 +14,7 @@ await task.deferLater(master.reactor, 1.5)
 def test_bot_that_starts_again_is_connected_once(new_farm):
     with IrcServer() as irc, new_farm(a={"has_proxy": True, "is_engine": False}) as farm:
         [host] = farm.hosts
-        farm.plugin["lease"] = 2
+        farm.plugin["lease"] = lasting(2)
         host.write_config(irc={"nick": "bot", "port": irc.port})
         farm.start()
         farm.wait(lambda: irc.online == ["bot"], "the bot is connected")

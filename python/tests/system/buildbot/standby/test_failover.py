@@ -12,7 +12,7 @@ import pytest
 from tests.support.buildbot.masters import now
 from tests.support.cluster import run_cluster
 from tests.support.proxy import Flow
-from tests.support.scale import HANG, bound, report, scale, summary
+from tests.support.scale import HANG, NEVER, bound, is_timed, lasting, report, scale, summary
 from tests.system.buildbot.shared.farm import RETRY, SUCCESS
 
 TIMES = scale(5, 1)
@@ -122,10 +122,22 @@ def block_the_reactor(rig, active):
     active.write_config(blocks_s=0)
 
 
+def set_lease(rig, host, seconds):
+    def is_in_its_row():
+        row = rig.rows("members")[str(host.id)]
+        return row["lease_s"] == seconds and row["lease_id"]
+
+    host.reconfigure(plugin={**rig.plugin, "lease": seconds})
+    rig.wait(is_in_its_row, "the other master can see the new lease")
+
+
 def freeze_briefly(rig, active):
+    # On a loaded machine, the freeze and a late renewal could outlast the usual lease.
+    set_lease(rig, active, rig.lease if is_timed() else NEVER)
     active.signal(signal.SIGSTOP)
     time.sleep(rig.lease / 2)
     active.signal(signal.SIGCONT)
+    set_lease(rig, active, rig.lease)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +145,8 @@ def freeze_briefly(rig, active):
     [
         freeze_briefly,
         block_the_reactor,
-        return_late_to_the_database,
+        # The active master must reconnect within the rest of two leases.
+        pytest.param(return_late_to_the_database, marks=pytest.mark.timed),
         *(
             pytest.param(one, marks=pytest.mark.full)
             for one in (restart_nodes, lose_the_cluster, stop_the_database)
@@ -170,7 +183,7 @@ def test_hook_waits_for_the_only_master_while_that_is_busy(rig):
 
 def test_watchdog_gives_the_role_away(rig):
     old, heir = rig.pair()
-    old.reconfigure(plugin={**rig.plugin, "watchdog": 3})
+    old.reconfigure(plugin={**rig.plugin, "watchdog": lasting(3)})
     old.ask("import time; master.reactor.callLater(0.1, time.sleep, 600)")
     rig.wait_workers(heir)
     old.kill()
