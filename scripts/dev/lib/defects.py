@@ -2,7 +2,7 @@
 
 A defect is a dropped guard, or a dropped operand of "and" or "or". Each is planted alone, in a copy
 of the checkout, and tested in a PID namespace.
-The exit code is 1 if the tests notice fewer than four in five.
+The exit code is 1 if the tests notice fewer than three in five.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ PLUGIN = Path("python/holdfast/buildbot")
 TESTS = Path("python/tests/quick/buildbot")
 WITH_PROCESSES = [TESTS / "test_failover.py", *TESTS.glob("connectors/test_sql*.py")]
 """These start masters or commands, so they are left out."""
-SHARE_MIN = 0.8
+SHARE_MIN = 0.6
+"""Tests that notice three defects in four fall below this in 2% of the draws of 30."""
 CONFINED = [
     *("unshare", "--map-current-user", "--pid", "--mount-proc", "--kill-child"),
     *("setsid", "sh", "-c", '"$@"; exit', "sh"),
@@ -117,13 +118,19 @@ def _write(file: Path, source: bytes) -> None:
 
 
 def _likely_first(tests: list[Path], module: Path) -> list[Path]:
-    """Starts with the folder that names the module's package most often."""
-    package = ".".join(module.parent.parts[1:])
-    mentions = {
-        folder: sum(file.read_text().count(package) for file in folder.glob("*.py"))
-        for folder in {test.parent for test in tests}
-    }
-    return sorted(tests, key=lambda x: (-mentions[x.parent], x.parent, module.stem not in x.stem))
+    """Starts with the folders and files that are named like the module, or that import it."""
+    name, package = (".".join(one.parts[1:]) for one in (module.with_suffix(""), module.parent))
+
+    def kinship(test: Path) -> int:
+        text = test.read_text()
+        is_imported = f"{name} " in text or f"{package} import {module.stem}" in text
+        is_beside = test.parent != TESTS and test.parent.name == module.parent.name
+        return 3 * is_beside + 2 * is_imported + (module.stem in test.stem) + (package in text)
+
+    scores = {test: kinship(test) for test in tests}
+    # The files of a folder stay together, because they share fixtures.
+    best = {test.parent: scores[test] for test in sorted(tests, key=scores.__getitem__)}
+    return sorted(tests, key=lambda x: (-best[x.parent], x.parent, -scores[x]))
 
 
 def _first_failure(copy: Path, tests: list[Path]) -> str | None:

@@ -43,7 +43,7 @@ def defects(checkout):
 
 def test_untested_operand_is_missed_and_its_number_repeats_it(checkout, defects):
     draw = (checkout.root / "python/rule.py", "--seed=1")
-    said = defects("may_write('Zoë', False) and not may_write('Al', False)", *draw, code=1)
+    said = defects("may_write('Zoë', False) and not may_write('Al', False)", *draw, code=0)
     assert "noticed 2 of 3" in said
     [nth] = re.findall(r"(\d) python/rule.py:3: without `not is_stopping`\n +MISSED", said)
     assert "noticed 1 of 1" in defects("not may_write('Zoë', True)", *draw, "--only", nth, code=0)
