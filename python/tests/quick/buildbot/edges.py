@@ -32,6 +32,7 @@ from twisted.python.failure import Failure
 from holdfast.buildbot.adapter import guards
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.gates import lost_workers
+from holdfast.buildbot.locks import hooks
 
 Call = Callable[..., Any]
 
@@ -40,7 +41,7 @@ def nothing(*_: Any, **__: Any) -> None:
     pass
 
 
-def result_of(work: Any, until: Call) -> Any:
+def result_of(work: Any, until: Call = nothing) -> Any:
     """Returns or raises the outcome of work. ``until`` runs the masters until a condition holds."""
     outcome = []
     defer.ensureDeferred(work).addBoth(outcome.append)
@@ -63,6 +64,7 @@ def confine(monkeypatch: pytest.MonkeyPatch, clock: Reactor) -> None:
     for owner, name, value in (
         (Patches, "set", set_until_the_end),
         (lost_workers, "install", functools.cache(lost_workers.install.__wrapped__)),
+        (hooks, "_wrap", functools.cache(hooks._wrap.__wrapped__)),
         (eventual, "_theSimpleQueue", eventual._SimpleCallQueue()),
         (buildbot.master, "signal", SimpleNamespace(signal=nothing, SIGTERM=None)),
         (buildbot.master.monkeypatches, "patch_all", nothing),
@@ -108,6 +110,17 @@ class Reactor(task.Clock):
         return SimpleNamespace(
             signalProcess=lambda _: self.callLater(0, protocol.processEnded, None)
         )
+
+    def wait(self, seconds: float) -> None:
+        """Fires each timer at its own time."""
+        end = self.callLater(seconds, nothing)
+        self.settle()
+        while end.active():
+            self.rightNow = min(call.getTime() for call in self.calls)
+            self.settle()
+
+    def settle(self) -> None:
+        self.advance(0)
 
     def stop(self) -> None:
         self.is_stopped = True

@@ -4,9 +4,13 @@
 
 from __future__ import annotations
 
+import sys
+import sysconfig
+from types import ModuleType
+
 import pytest
 
-from holdfast.buildbot.core.definitions import masking
+from holdfast.buildbot.core.definitions import Walk, masking
 from holdfast.buildbot.shared.retries.resume import define
 
 CONFIG = """
@@ -82,3 +86,39 @@ def test_passwords_and_the_rest_of_the_site_do_not_count():
 def test_each_change_is_seen(old, new, parts):
     before, after = defined(CONFIG), defined(CONFIG.replace(old, new))
     assert ", ".join(name for name in before if before[name] != after[name]) == parts
+
+
+@pytest.mark.parametrize("used", ["helpers", "helpers.flag", "helpers.Flags()"])
+@pytest.mark.parametrize(
+    ("name", "folder", "counts"),
+    [
+        ("helpers", "/srv", True),
+        ("buildbot.helpers", "/srv", False),
+        ("helpers", "/srv/site-packages", False),
+        ("helpers", "/srv/dist-packages", False),
+        pytest.param("helpers", sysconfig.get_path("stdlib"), False, id="standard library"),
+    ],
+)
+def test_only_the_sites_own_modules_count(monkeypatch, used, name, folder, counts):
+    def digest(flag):
+        monkeypatch.setitem(sys.modules, name, module := ModuleType(name))
+        module.__file__ = f"{folder}/helpers.py"
+        text = f"def flag(): return {flag}\nclass Flags:\n def __call__(self): return {flag}"
+        exec(compile(text, module.__file__, "exec"), vars(module))
+        names = {"helpers": module}
+        exec(f"used = {used}\ndef render(): return used.flag", names)
+        return Walk().digest(names["render"])
+
+    assert (digest(1) != digest(2)) == counts
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ({"a"}, {"b"}),
+        ([[1], 2], [1, [], 2]),
+        ({"builders": 1, "workers": []}, {"builders": 2, "workers": []}),
+    ],
+)
+def test_plain_data_counts(old, new):
+    assert Walk().digest(old) != Walk().digest(new)

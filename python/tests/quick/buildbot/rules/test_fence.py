@@ -115,3 +115,13 @@ def test_cursor_that_release_0_5_has_left_above_the_ids_stays_and_gets_one_warni
     assert "changes may have been skipped" in warning
     assert master.write(master.feed.read_ledger, 1, "scheduler") == ledger
     assert add(master, "changes") == 8
+
+
+def test_late_leave_does_not_remove_a_namesake(world):
+    old = world.join()
+    new = world.join(old.masterid)
+    assert not new.write(old.membership.leave)
+    new.write(old.membership.remove, old.masterid, "its old row")
+    assert old.membership.beat(None) == []
+    new.write(new.rows.put, "value", "1")
+    assert new.write(new.membership.ids) == {new.masterid}

@@ -11,6 +11,8 @@ from buildbot.locks import MasterLock
 from buildbot.process.workerforbuilder import WorkerForBuilder
 from twisted.internet import defer
 
+from .masters import Exited, Supervisor
+
 
 def drain(world):
     old, heir = world.start(), world.start()
@@ -155,6 +157,8 @@ def test_standby_leaves_the_role_of_a_dead_heir_to_the_draining_master(world):
 def test_master_stands_by_after_a_cancelled_clean_stop(world):
     old, _ = drain(world)
     old.botmaster.cancelCleanShutdown()
+    world.wait(1)
+    assert (old.state, old.reactor.is_stopped) == ("draining", False)
     old.builds.clear()
     world.wait()
     assert (old.state, old.write(old.role_rows.read).drain) == ("standby", None)
@@ -179,3 +183,47 @@ def test_both_masters_of_a_drain_get_a_lock_and_never_together(world, seed):
     world.checks.append(use)
     world.wait(20)
     assert len(entries) == 2
+
+
+def test_active_master_exits_if_another_one_has_the_claim(world, log):
+    old, other = world.start(), world.join()
+    world.result(other.db.pool.do(other.role_rows.claim, other.write(other.role_rows.read)))
+    world.wait()
+    assert (old in world.running, log.take_errors()) == (False, [Exited])
+
+
+def test_only_master_takes_its_role_back_at_once(world):
+    world.running.remove(dead := world.start())
+    assert world.start(masterid=dead.masterid).state == "active"
+
+
+def test_supervisor_learns_of_a_rival_and_whether_its_standby_is_ready(world):
+    world.start()
+    master = world.start(supervisor=(supervisor := Supervisor()))
+    world.wait()
+    assert (supervisor.standing.has_rival, supervisor.standing.is_ready) == (True, True)
+    for is_configuring in (True, False):
+        master.reconfig_active, master.botmaster.shuttingDown = is_configuring, not is_configuring
+        world.wait()
+        assert not supervisor.standing.is_ready
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_clean_stop_starts_builds_only_while_it_waits_to_hand_over(world, has_standby):
+    old, *_ = (world.start() for _ in range(1 + has_standby))
+    world.wait(1)
+    old.begin_build()
+    assert not old.botmaster.brd.distribute_only_waited_childs
+    old.botmaster.cleanShutdown()
+    assert old.botmaster.brd.distribute_only_waited_childs != has_standby
+
+
+def test_master_whose_heir_has_stopped_in_good_order_does_not_wait_for_another(world):
+    old, heir = drain(world)
+    heir.write(lambda conn: (heir.role.leave(conn), heir.membership.leave(conn)))
+    world.running.remove(heir)
+    world.wait()
+    assert old.state == "active"
+    old.builds.clear()
+    world.wait(1)
+    assert old.reactor.is_stopped

@@ -69,13 +69,6 @@ class Reactor(edges.Reactor):
             self._turns.get(timeout=HANG)()
         raise AssertionError("the master never becomes idle")
 
-    def wait(self, seconds):
-        end = self.callLater(seconds, lambda: None)
-        self.settle()
-        while end.active():
-            self.rightNow = min(call.getTime() for call in self.calls)
-            self.settle()
-
 
 class Pool(edges.Pool):
     """Runs each database call in a later turn of the reactor, and counts it."""

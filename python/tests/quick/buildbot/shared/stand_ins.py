@@ -52,7 +52,7 @@ class Link:
     """Each running master has a lease, and gets each message. Records of polls go nowhere."""
 
     lease = HeldLease(1, "cluster")
-    deliver_held = nothing
+    deliver_held, is_behind = nothing, False
 
     def __init__(self, master, settings, *_):
         self._master, self._site, self.cluster = master, master.site, master.site.cluster

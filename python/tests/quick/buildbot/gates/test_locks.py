@@ -11,7 +11,7 @@ from buildbot.machine.latent import AbstractLatentMachine
 from buildbot.plugins import steps
 
 from holdfast.buildbot.adapter.patches import Patches
-from holdfast.buildbot.gates.locks import Locks
+from holdfast.buildbot.gates.locks import Locks, units_of
 from holdfast.buildbot.gates.traces import EXCLUSIVE
 from holdfast.buildbot.gates.workers import Workers
 
@@ -68,3 +68,36 @@ def test_machine_that_the_other_master_uses_stays_on():
         workers.foreign_siblings = foreign
         machine.stop_machine()
         assert stop.call_count == stops
+
+
+def test_access_without_units_needs_no_turn():
+    locks, lock = gated(db=1)
+    locks.update([{"db": EXCLUSIVE}], has_turn=False)
+    assert lock.isAvailable(None, MasterLock("db").access("counting", 0))
+
+
+@pytest.mark.parametrize("foreign", [[], [{"db": 1}]], ids=["for the turn", "for the lock"])
+def test_waiting_step_can_leave_twice(clock, foreign):
+    (locks, lock), access = gated(db=1), MasterLock("db").access("counting")
+    locks.update(foreign, has_turn=False)
+    waiting = lock.waitUntilMaybeAvailable("step", access)
+    assert (waiting.called, len(lock.waiting)) == (False, len(foreign))
+    for _ in range(2):
+        lock.stopWaitingUntilAvailable("step", access, waiting)
+    clock.settle()
+    assert (waiting.called, lock.waiting) == (True, [])
+
+
+@pytest.mark.usefixtures("clock")
+def test_other_master_learns_what_is_held_and_which_exclusive_access_is_next():
+    locks, held, next_, counted, _idle = gated(held=3, next=1, counted=1, idle=1)
+    access = MasterLock("any").access
+    two, whole = access("counting", 2), access("exclusive")
+    build = SimpleNamespace(currentStep=None, workerforbuilder=SimpleNamespace(worker=None))
+    build._locks_to_acquire = [(held, two), (next_, whole)]
+    held.claim(build, two)
+    locks.update([{"next": 1, "counted": 1}], has_turn=True)
+    for lock, wanted in [(held, whole), (next_, whole), (counted, access("counting"))]:
+        lock.waitUntilMaybeAvailable("step", wanted)
+    assert locks.held() == units_of(build) == {"held": 2}
+    assert locks.next_exclusive() == {"next": EXCLUSIVE}

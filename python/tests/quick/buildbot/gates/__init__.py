@@ -1,0 +1,1 @@
+"""What a standby or a draining master holds back."""

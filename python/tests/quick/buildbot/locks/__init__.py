@@ -1,0 +1,1 @@
+"""``HoldfastLock``, with a cluster in memory."""

@@ -1,0 +1,1 @@
+"""What masters share about their pollers."""

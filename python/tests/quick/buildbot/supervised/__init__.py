@@ -1,0 +1,1 @@
+"""A master's side of ``holdfast-buildbot``."""
