@@ -69,6 +69,13 @@ _RUNNING = [
 ]
 _ALWAYS_THERE = [["one", "two", "board-1", "board-2"], ["release-1"], ["release-2"]]
 """The workers of each process."""
+_FIELDS = {
+    "builders": ["builderid", "name"],
+    "buildrequests": ["buildrequestid", "buildsetid", "builderid", "complete", "results"],
+    "builds": ["buildid", "buildrequestid", "workerid", "number", "complete", "results"],
+    "workers": ["workerid", "name", "connected_to"],
+}
+"""What the scenario reads. Whole rows would cost a master more CPU time than its builds."""
 
 
 class Request(NamedTuple):
@@ -89,6 +96,8 @@ class Scenario:
         self._revisions = {}
         """By the id of the buildset."""
         self._round = place
+        self._last_request = 0
+        """The id of the last request before this round."""
 
     def __enter__(self):
         for names in _ALWAYS_THERE:
@@ -109,6 +118,8 @@ class Scenario:
         self._round = self._place / name
         self._round.mkdir()
         self._wait(lambda: self._connected() == set(self._processes), "the workers are there")
+        earlier = self._get("buildrequests")
+        self._last_request = max((one["buildrequestid"] for one in earlier), default=0)
         self._fill_the_site()
         running = self._unfinished_builds()
         [release] = self._requests()["mixed.release"][0].builds
@@ -212,7 +223,8 @@ class Scenario:
     def _requests(self):
         """The requests of this round by their names, oldest first."""
         builders = {one["builderid"]: one["name"] for one in self._get("builders")}
-        requests, builds, found = self._get("buildrequests"), self._get("builds"), {}
+        new = {"buildrequestid__gt": self._last_request}
+        requests, builds, found = self._get("buildrequests", **new), self._get("builds", **new), {}
         for one in sorted(requests, key=lambda one: one["buildrequestid"]):
             its_round, name = self._revision(one["buildsetid"]).split("/")
             if its_round == self._round.name:
@@ -239,7 +251,8 @@ class Scenario:
         return {one["name"] for one in self._get("workers") if one["connected_to"]}
 
     def _get(self, path, **filters):
-        address, errors = f"api/v2/{path}?{urllib.parse.urlencode(filters)}", []
+        query = urllib.parse.urlencode({**filters, "field": _FIELDS.get(path, [])}, doseq=True)
+        address, errors = f"api/v2/{path}?{query}", []
 
         def answer():
             # A master that exits may have this call in hand. Buildbot 4.3 also writes its

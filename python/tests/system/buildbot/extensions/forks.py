@@ -59,7 +59,7 @@ def warm_up(layout):
     plugins.entry_points = functools.cache(plugins.entry_points)
     plugins.distributions = list(plugins.distributions()).copy
     plugins.get_plugins("www", None, load_now=True)
-    for name in DataConnector.submodules:
+    for name in (*DataConnector.submodules, "sqlalchemy.dialects.sqlite", "sqlite3"):
         importlib.import_module(name)
     if layout != layouts.STOCK:
         from holdfast.buildbot.adapter import guards
