@@ -90,6 +90,7 @@ def test_standby_that_hears_of_a_cancel_late_stops_no_build(rig):
     assert rig.column(steps, id=rig.builds("unwanted")[0][0])[-2:] == [CANCELLED, SUCCESS]
 
 
+@pytest.mark.full
 def test_retry_waits_for_a_command_that_has_time_to_stop(rig):
     """The command ignores SIGTERM, so it lives for its ``sigtermTime`` after the kill."""
     # guarantee: fast-standby-takeover
@@ -120,7 +121,7 @@ def test_drain_takes_only_the_children_that_its_builds_wait_for(rig):
     assert rig.wait_results("aunt", SUCCESS, SUCCESS) == [heir, heir]
 
 
-@pytest.mark.parametrize("is_clean", [True, False])
+@pytest.mark.parametrize("is_clean", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_next_build_that_never_answers_is_shown_and_holds_no_stop_up(rig, is_clean):
     """The role moves, and a late answer starts nothing."""
     # guarantee: lossless-clean-stop

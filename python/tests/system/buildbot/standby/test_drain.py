@@ -98,7 +98,7 @@ def test_upgrade_retries_no_build_and_keeps_the_lock_exclusive(rig):
     assert max(waits.values()) < bound(5)
 
 
-@pytest.mark.parametrize("victim", [None, "old", "heir"])
+@pytest.mark.parametrize("victim", [None, "old", pytest.param("heir", marks=pytest.mark.full)])
 def test_parent_gets_its_children_during_the_drain(rig, victim):
     """One child needs the lock and the heir's worker, one the parent's worker, one a container."""
     old, heir = rig.pair()
@@ -123,6 +123,7 @@ def test_parent_gets_its_children_during_the_drain(rig, victim):
         assert old.process.wait(HANG) == (-signal.SIGKILL if victim == "old" else 0)
 
 
+@pytest.mark.full
 def test_child_whose_builder_the_heir_lacks_runs_on_the_draining_master(rig):
     old, heir = rig.pair()
     heir.reconfigure(without="rival")

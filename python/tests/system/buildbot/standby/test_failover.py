@@ -190,6 +190,7 @@ def test_watchdog_gives_the_role_away(rig):
     old.write_config(plugin=rig.plugin)
 
 
+@pytest.mark.full
 def test_master_without_the_setting_keeps_its_workers_while_the_site_moves_to_a_standby(rig):
     plain, first = rig.hosts
     for host in rig.hosts:

@@ -35,7 +35,7 @@ def test_reconfiguration_cannot_change_the_setting_and_shows_other_changes(rig):
         standby.wait_log("aborted without making any changes")
         standby.wait_log("restart the master")
     standby.reconfigure(plugin=rig.plugin, blocks_s=0.01)
-    rig.wait_shown("the configuration differs")
+    rig.wait_shown("the configurations differ between")
     rig.wait_shown("differs from the active master's in the service 'own'")
     assert not rig.workers_of(standby)
 
@@ -52,6 +52,7 @@ def test_reconfiguration_cannot_change_the_setting_and_shows_other_changes(rig):
     rig.wait(lambda: not rig.status(standby)["held"], "no difference is named")
 
 
+@pytest.mark.full
 def test_staging_leaves_the_container_of_production_alone(rig, new_rig):
     active, standby = rig.pair()
     standby.stop()

@@ -116,7 +116,8 @@ def test_workers_only_place_is_kept_for_the_retry(rig):
     assert ran(rig, "long") == ["a", "b", "b"]
 
 
-@pytest.mark.parametrize("end", ["kill", *full("stop", "two-kills")])
+@pytest.mark.full
+@pytest.mark.parametrize("end", ["kill", "stop", "two-kills"])
 def test_children_that_the_first_try_waited_for_are_cancelled(rig, end):
     active, heir = rig.pair()
     if end == "two-kills":
