@@ -231,6 +231,7 @@ def test_lock_counts_across_masters_and_outlives_a_reconfiguration(farm):
     assert [place for _, place in farm.lines("entered") if place is None] == []
 
 
+@pytest.mark.full
 def test_third_master_finishes_the_work_of_a_killed_heir(farm):
     owner, heir = roles(farm)
     third = farm.hosts[2]

@@ -115,6 +115,7 @@ def test_message_above_the_limit_of_a_value_arrives(farm):
 
 
 # Buildbot would cancel it, and the parent would fail.
+@pytest.mark.full
 def test_triggered_build_of_a_stopping_engine_runs_again(farm):
     web, first, second = farm.hosts
     paused = "SELECT name FROM workers WHERE paused = 1"
@@ -131,6 +132,7 @@ def test_triggered_build_of_a_stopping_engine_runs_again(farm):
     farm.wait(lambda: farm.results("moved") == [SUCCESS, RETRY, SUCCESS], "the parent goes on")
 
 
+@pytest.mark.full
 def test_what_is_accepted_without_engines_is_built_afterwards(farm):
     web, *engines = farm.hosts
     for engine in engines:

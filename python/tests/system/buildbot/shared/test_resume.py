@@ -18,38 +18,42 @@ from buildbot.process.results import FAILURE, WARNINGS
 
 from holdfast.buildbot.shared.retries import returns, workers
 from tests.support.buildbot.masters import Repository
-from tests.support.scale import HANG, NEVER
+from tests.support.scale import HANG, NEVER, scale
 
 from .farm import BUILDBOTS_RACE, RETRY, SUCCESS, WORKER
 from .resuming import SECRET, notice, prepare, properties, ran, steps_of
 
-UNSAFE = {
+AT_FULL_SIZE = {
     "failed": "the step 'shell' ended with failure",
-    "strict": "If it gives the same result when it runs again, add 'two' to repeatable=[…]",
-    "older": "an earlier release of Holdfast has recorded it",
-    "unrecorded": "the step 'two' ended with failure",
     "added": "the step 'do' added or removed steps",
-    "changed": "step 3 of the factory and the variable 'version' have changed",
-    "property": "the property 'flags' has changed",
-    "secret": "the property 'p' contains a secret",
     "huge": "bytes; the limit is 1,000,000",
     "tuple": "the property 'p' cannot be stored as JSON",
     "memory": "a step kept 'found' in the master's memory",
-    "stamps": "a step changed the build's source stamps or workdir",
     "number": "both finished and remaining steps use the build's number",
+    "outside": "may have used the directory since",
+    "local": "the interrupted command may still run",
+    "latent": "the worker is latent",
+}
+"""In CI, only ``quick/buildbot/shared/test_resume.py`` has these cases."""
+UNSAFE = {
+    **scale(AT_FULL_SIZE, {}),
+    "strict": "If it gives the same result when it runs again, add 'two' to repeatable=[…]",
+    "older": "an earlier release of Holdfast has recorded it",
+    "unrecorded": "the step 'two' ended with failure",
+    "changed": "step 3 of the factory and the variable 'version' have changed",
+    "property": "the property 'flags' has changed",
+    "secret": "the property 'p' contains a secret",
+    "stamps": "a step changed the build's source stamps or workdir",
     "emptied": "'one' is gone from the directory 'build'",
     "replaced": "the directory 'build' was removed or replaced",
     "used": "used #2 may have used the directory since",
     "locked": "key #1 may have held the lock 'database' since",
     "flashed": "reflash #1 may have held the lock 'board' since",
-    "outside": "may have used the directory since",
     "gone": "it ran on another worker",
-    "local": "the interrupted command may still run",
-    "latent": "the worker is latent",
 }
-WARNED = {"warned": SUCCESS, "orange": WARNINGS, "red": FAILURE}
+WARNED = {"warned": SUCCESS, "red": FAILURE, **scale({"orange": WARNINGS}, {})}
 KILLED = [*UNSAFE, *WARNED, "rich", "queue", "marked", "curious"]
-LATE = ["used", "locked", "flashed", "outside"]
+LATE = ["used", "locked", "flashed", *scale(["outside"], [])]
 """Their retries are held back until another build has come between."""
 LOSING = ["lost", "cut", "overtaken", "waiting", "unknown", "pidfile", "away"]
 NAMES = [*KILLED, *LOSING, "plain", "tidy", "key", "reflash", "pause", "wide"]
@@ -252,6 +256,7 @@ def test_worker_without_proc_is_known_by_its_pid_file_or_not_at_all(stopped):
     host.ask(f"import {workers.__name__} as w; w.PROC = '/proc'")
 
 
+@pytest.mark.full
 def test_lost_worker_is_awaited_for_a_limited_time(stopped):
     farm, [host] = stopped, stopped.hosts
     leaving = start_worker(farm, "worker-c")

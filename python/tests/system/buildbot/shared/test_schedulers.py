@@ -82,6 +82,7 @@ def test_change_that_commits_late_is_scheduled_even_after_a_kill(farm, master):
 
 
 # Buildbot's first timer deletes the lower ids of the other branch.
+@pytest.mark.full
 def test_stable_timers_of_two_branches_build_both(farm, master):
     master.ask("""
     add = lambda revision, branch: master.data.updates.addChange(
@@ -120,6 +121,7 @@ def test_subclass_that_dies_between_two_buildsets_adds_each_once(farm, master):
     assert "'twice' skips changes/" in master.log()
 
 
+@pytest.mark.full
 def test_missed_timer_fires_after_the_catch_up(farm, master):
     farm.wait(lambda: farm.scheduled("periodic") == [None], "the first build")
     master.kill()
@@ -250,6 +252,7 @@ def test_stop_during_the_start_keeps_the_ledgers(farm, master):
 
 
 # Stock Buildbot may run next, and would not look for them.
+@pytest.mark.full
 def test_last_master_schedules_a_long_backlog_before_it_stops(farm, master):
     master.ask(f"""
     from twisted.internet import task
@@ -281,6 +284,7 @@ def test_stop_that_interrupts_a_poll_is_not_fenced_by_its_claim(farm, master):
     assert farm.sql("SELECT id FROM masters WHERE active = 1") == []
 
 
+@pytest.mark.full
 def test_dependent_skips_a_buildset_after_one_error_and_goes_on(farm, master):
     master.ask("""
     after = master.scheduler_manager.namedServices["after"]

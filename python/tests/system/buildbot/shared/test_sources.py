@@ -104,6 +104,7 @@ master.reactor.callLater(0.1, lambda: [os.kill(os.getpid(), signal.SIGSTOP), rec
     farm.wait(lambda: added(farm)[3:] == ["again"], "it is added")
 
 
+@pytest.mark.full
 def test_poller_that_keeps_failing_moves(farm, repository):
     owner, _ = roles(farm, "git")
     farm.wait(lambda: owner.stamps("end") and not owner.is_polling(), "it has polled")
