@@ -98,7 +98,7 @@ def test_no_commit_is_missed_or_added_twice(both, repository):
 # Changes that the first owner added before storing its state are not added again. When it
 # resumes, it does not add the changes that it was about to add.
 # guarantee: no-lost-change, no-poll-after-lease-loss
-@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, *scale([signal.SIGKILL], [])])
 def test_owner_is_lost_amid_a_poll(both, repository, fault):
     both.start()
     owner, heir = both.owner()
@@ -124,6 +124,7 @@ def test_owner_is_lost_amid_a_poll(both, repository, fault):
 
 # A change is marked only when the schedulers have it.
 # guarantee: no-lost-change
+@pytest.mark.full
 def test_owner_is_killed_before_its_scheduler_has_stored_a_change(both, repository):
     owner, _ = both.start().owner()
     body = """
@@ -141,6 +142,7 @@ def test_owner_is_killed_before_its_scheduler_has_stored_a_change(both, reposito
 
 # A poll that is stopped halfway does not forget the branches that it has not reached.
 # guarantee: no-lost-change
+@pytest.mark.full
 def test_poll_that_is_stopped_keeps_its_state(both, repository):
     owner, heir = both.start().owner()
     body = """

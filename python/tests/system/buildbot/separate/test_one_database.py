@@ -88,6 +88,7 @@ def test_two_masters_with_the_plugin(masters, cluster, repository):
 
 
 # The other master was stopped, so the first has the database to itself again.
+@pytest.mark.full
 def test_other_master_is_gone(masters, cluster, repository):
     first, second, _ = masters
     second.stop()
@@ -104,6 +105,7 @@ def test_other_master_is_gone(masters, cluster, repository):
 
 
 # A master without the plug-in polls the sources that Buildbot gives it, not the first master's.
+@pytest.mark.full
 def test_other_master_is_without_the_plugin(masters, cluster, repository):
     first, _, stock = masters
     at = now()
@@ -116,6 +118,7 @@ def test_other_master_is_without_the_plugin(masters, cluster, repository):
 
 
 # The row of a crashed master stays active. A master with a different name carries on regardless.
+@pytest.mark.full
 def test_container_comes_back_under_another_name(masters, repository):
     first, second, _ = masters
     first.kill()

@@ -99,6 +99,7 @@ def test_commit_during_an_outage_is_added_by_the_standby(both, repository, proxy
 
 
 # GitPoller also writes commits to the tables of codebases, and catches the errors.
+@pytest.mark.full
 def test_outage_under_another_query_of_a_poll(both, repository, proxy):
     owner, standby = both
     give_all(owner, standby)
@@ -144,6 +145,7 @@ def test_only_master_polls_when_its_database_is_back(both, repository, proxy):
 
 
 # A transient failure loses nothing. A permanent one must not block all later changes.
+@pytest.mark.full
 def test_change_that_cannot_be_added(both, repository):
     other, owner = both
     give_all(owner, other)
@@ -174,7 +176,7 @@ def containers(cluster, site):
 
 
 # After 10 minutes Buildbot itself marks the old name inactive, and leaves its requests claimed.
-@pytest.mark.parametrize("away", [0, 3600])
+@pytest.mark.parametrize("away", [0, pytest.param(3600, marks=pytest.mark.full)])
 def test_build_of_a_master_that_returns_under_another_name(containers, away):
     old, new = containers if away == 0 else reversed(containers)
     if not old.is_running:
@@ -190,6 +192,7 @@ def test_build_of_a_master_that_returns_under_another_name(containers, away):
     wait_until(lambda: results(new, request) == [RETRY, SUCCESS], lambda: new.log()[-4000:])
 
 
+@pytest.mark.full
 def test_request_that_the_site_has_long_lived_without_rests(containers):
     master = next((one for one in containers if one.is_running), containers[0])
     if not master.is_running:

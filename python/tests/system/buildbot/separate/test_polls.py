@@ -332,6 +332,7 @@ def test_poll_over_the_limit_is_handed_over(limited, repository, stored):
     assert new[0] not in owner.changes()
 
 
+@pytest.mark.full
 def test_only_master_cancels_a_poll_that_hangs(limited, repository):
     owner, other = limited
     new = rewrite(repository, "alone", repository.revisions[0], "no other master")
