@@ -16,6 +16,7 @@ class Compared(Rig):
     PARTS = "tests.system.buildbot.comparison.pair"
 
 
+@pytest.mark.full
 def test_one_stock_master(site, server, cluster, tmp_path):
     with Compared(site, tmp_path, server, cluster, a={"plugin": None}) as rig:
         rig.start()
@@ -40,6 +41,7 @@ def scenario(rig):
         yield scenario
 
 
+@pytest.mark.full
 def test_healthy_pair(rig, scenario):
     rig.pair()
     scenario.play("healthy")
