@@ -71,3 +71,9 @@ def file_of(log: Any) -> BinaryIO:
     """Returns the open file of a log."""
     file: BinaryIO = log._file
     return file
+
+
+@_LOG.sets(Use.SUPERVISED, "_file closed")
+def give_file(log: Any, file: BinaryIO) -> None:
+    """Makes a log write to an open file."""
+    log._file, log.closed = file, False

@@ -76,10 +76,16 @@ def _observer_of(path: str, **options: Any) -> Any:
     return logger.textFileLogObserver(LogFile.fromFullPath(path, **options))  # type: ignore[no-untyped-call]
 
 
-def _open(open_file: Callable[[Any], None], log: Any) -> None:
+def _open(_open_alone: Any, log: Any) -> None:
+    """Uses the path only once, because another master may rename the file at any time."""
     mode = 0o666 if log.defaultMode is None else log.defaultMode
-    os.close(os.open(log.path, os.O_WRONLY | os.O_CREAT, mode))
-    open_file(log)
+    file = os.fdopen(os.open(log.path, os.O_RDWR | os.O_CREAT, mode), "rb+", 0)
+    file.seek(0, os.SEEK_END)
+    if log.defaultMode is not None:
+        # The file may be /dev/null, or belong to another user.
+        with contextlib.suppress(OSError):
+            os.fchmod(file.fileno(), mode)
+    adapter.supervised.give_file(log, file)
 
 
 def _write(_write_alone: Any, log: Any, data: str | bytes) -> None:
@@ -92,7 +98,9 @@ def _write(_write_alone: Any, log: Any, data: str | bytes) -> None:
         with contextlib.suppress(BlockingIOError, FileNotFoundError), open(log.path, "rb") as turn:
             fcntl.flock(turn, fcntl.LOCK_EX | fcntl.LOCK_NB)
             _catch_up(log)
-            if log.shouldRotate():
+            # The lock of a file that was rotated meanwhile excludes nobody.
+            is_turn = os.path.samestat(os.fstat(turn.fileno()), os.stat(log.path))
+            if is_turn and log.shouldRotate():
                 log.rotate()
     file = adapter.supervised.file_of(log)
     fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
