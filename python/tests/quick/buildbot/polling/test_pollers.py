@@ -5,7 +5,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from buildbot.util import poll
 
+from holdfast.buildbot.adapter.activity import poll_now
 from holdfast.buildbot.polling import ancestry
 from holdfast.buildbot.polling.pollers import _Git, _Mercurial
 
@@ -132,3 +134,11 @@ def test_revision_numbers_of_mercurial_become_hashes(last, kept):
     assert [result_of(hg._getHead(one)) for one in ("default", "closed")] == [commit("1"), None]
     assert hg.lastRev.get("default") == kept
     assert result_of(hg._getRevNodeList("0")) == [["0", commit("0")]]
+
+
+def test_only_a_source_with_a_timer_and_a_way_to_force_it_is_told_to_poll(clock):
+    timer, polled = poll.Poller(nothing, None, clock), []
+    poll_now(SimpleNamespace(timer=timer))
+    poll_now(SimpleNamespace(force=lambda: polled.append("without a timer")))
+    poll_now(SimpleNamespace(timer=timer, force=lambda: polled.append("with a timer")))
+    assert polled == ["with a timer"]

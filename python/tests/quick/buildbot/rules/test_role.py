@@ -48,7 +48,8 @@ def test_second_claim_from_the_same_view_loses(world, had_holder):
     for one in (first, second):
         world.result(one.db.pool.do(one.role_rows.claim, view))
     second.write(second.role_rows.release)
-    assert first.write(first.role_rows.read).active.masterid == first.masterid
+    view = first.write(first.role_rows.read)
+    assert (view.active.masterid, view.lost_by) == (first.masterid, None)
 
 
 def test_master_that_is_not_configured_or_that_leaves_takes_no_role(world):
@@ -152,6 +153,15 @@ def test_standby_leaves_the_role_of_a_dead_heir_to_the_draining_master(world):
     standby.end_epoch_of(heir)
     world.wait()
     assert standby.state == "standby"
+
+
+def test_cancelled_clean_stop_ends_without_waiting_for_the_builds(world):
+    master, ended = world.start(), []
+    master.begin_build()
+    master.botmaster.cleanShutdown().addCallback(ended.append)
+    master.botmaster.cancelCleanShutdown()
+    world.wait(1)
+    assert (ended, master.reactor.is_stopped) == ([None], False)
 
 
 def test_master_stands_by_after_a_cancelled_clean_stop(world):

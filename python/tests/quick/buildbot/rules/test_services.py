@@ -39,6 +39,7 @@ def test_source_with_its_own_start_waits_for_the_role_unless_it_runs_everywhere(
     standby.config.services["Holdfast"].everywhere = {"free"}
     world.result(standby.change_svc.reconfigServiceWithBuildbotConfig(standby.config))
     services = standby.role._services
+    assert not any(map(services.moves, [*sources[1:], Bot()]))
     for change, running in [
         (services.pause, [0, 0, 1, 1]),
         (services.open, [1, 1, 1, 1]),

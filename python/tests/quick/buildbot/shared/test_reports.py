@@ -35,13 +35,21 @@ def test_producer_reports_if_it_can_and_else_the_first_master_that_answers(site)
 
     produce(b, {"n": 1})
     assert reported() == [None, {"n": 1}]
-    produce(web, {"n": 2})
+    assert site.statements("FROM builders", during=lambda: produce(web, {"n": 2})) == []
     assert reported() == [{"n": 2}, None]
     site.running.remove(a)
     produce(web, {"n": 3})
     assert reported() == [None, None]
     site.wait(delivery.SECOND_S)
     assert (reported(), site.state("mail")) == ([None, {"n": 3}], {})
+
+
+def test_request_is_reported_by_a_master_that_has_its_builder(site):
+    first, second = (Reporter([("buildrequests", None, "new")]) for _ in range(2))
+    a, b = site.start(first), site.start(second)
+    site.sql("INSERT INTO builder_masters (builderid, masterid) VALUES (1, ?)", b.masterid)
+    site.begin(a.data.updates.addBuildset(False, sourcestamps=sources("a"), builderids=[1]))
+    assert (len(first.got), len(second.got)) == (0, 1)
 
 
 def test_report_in_flight_is_repeated_only_after_its_master_has_died(site):

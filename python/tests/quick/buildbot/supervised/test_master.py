@@ -8,6 +8,7 @@ import pytest
 from buildbot.config import ConfigErrors
 from buildbot.config.master import MasterConfig
 from buildbot.master import BuildMaster
+from twisted.application.service import Application
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
@@ -100,6 +101,16 @@ def starting(clock, supervisor, monkeypatch):
 def master(starting):
     starting.configure()
     return starting
+
+
+@pytest.mark.parametrize(("count", "error"), [(0, "and starts 0"), (1, "a part is missing")])
+def test_unfit_installation_is_refused_before_the_start(clock, monkeypatch, count, error):
+    monkeypatch.setattr(supervised.guards, "complaint", lambda _: "a part is missing")
+    application = Application("site")
+    for _ in range(count):
+        BuildMaster(".", reactor=clock).setServiceParent(application)
+    with pytest.raises(ConfigErrors, match=error):
+        supervised.run(application, None)
 
 
 def test_embedded_node_serves_only_a_site_without_a_cluster(master):
