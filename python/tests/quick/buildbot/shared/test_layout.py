@@ -75,6 +75,7 @@ def test_standby_takes_the_schedulers_of_a_master_that_stops(site, monkeypatch):
     a, b = (site.start(Scheduler(), standby=True) for _ in range(2))
     site.wait(1, 1, 1)
     assert (a.status["role"], b.status["role"], site.owners()) == ("active", "standby", [1])
+    assert [layout_of(x)._is_working() for x in (a, b)] == [True, False], "a standby cannot stall"
     stopped = a.stop()
     site.wait(1, 1, 1)
     b.push("a")
