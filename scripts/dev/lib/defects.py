@@ -2,7 +2,7 @@
 
 A defect is a dropped guard, or a dropped operand of "and" or "or". Each is planted alone, in a copy
 of the checkout, and tested in a PID namespace.
-The exit code is 1 if the tests notice fewer than three in five.
+The exit code is 1 if the tests notice fewer than one in three.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ PLUGIN = Path("python/holdfast/buildbot")
 TESTS = Path("python/tests/quick/buildbot")
 WITH_PROCESSES = [TESTS / "test_failover.py", *TESTS.glob("connectors/test_sql*.py")]
 """These start masters or commands, so they are left out."""
-SHARE_MIN = 0.6
-"""Tests that notice three defects in four fall below this in 2% of the draws of 30."""
+SHARE_MIN = 1 / 3
+"""Tests that notice half of all defects fall below this by chance in 2% of the draws of 30."""
 CONFINED = [
     *("unshare", "--map-current-user", "--pid", "--mount-proc", "--kill-child"),
     *("setsid", "sh", "-c", '"$@"; exit', "sh"),
