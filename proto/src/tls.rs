@@ -21,7 +21,10 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// Returns the cryptography provider that both TLS clients and TLS servers use.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange; see docs/internals/design.md")]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; see docs/internals/design.md"
+)]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

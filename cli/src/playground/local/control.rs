@@ -23,7 +23,7 @@ pub(super) struct Process {
 
 /// How a process was stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     WasStopped,
     /// The process stopped when asked to.
     Stopped,

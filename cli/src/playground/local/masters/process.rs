@@ -67,7 +67,7 @@ pub(crate) async fn start(
 }
 
 /// Stops the masters, and waits until their commands have ended.
-pub(in crate::playground::local) async fn stop(
+pub(crate) async fn stop(
     places: &Places,
     masters: &[LocalMaster],
 ) -> Outcome<Vec<(String, Ended)>> {
