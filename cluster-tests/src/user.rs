@@ -1,7 +1,7 @@
 //! Simulates a command-line user. Each test gets its own home directory and its own local clusters.
 
 use std::ffi::OsStr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
@@ -23,7 +23,12 @@ pub struct User {
 impl User {
     /// Creates a user with a new temporary home directory.
     pub fn new() -> anyhow::Result<User> {
-        let home = tempfile::Builder::new().prefix("holdfast-user-").tempdir()?;
+        User::under(&std::env::temp_dir())
+    }
+
+    /// Creates a user with a new home directory in `parent`.
+    pub fn under(parent: &Path) -> anyhow::Result<User> {
+        let home = tempfile::Builder::new().prefix("holdfast-user-").tempdir_in(parent)?;
         let bin = home.path().join("bin");
         std::fs::create_dir(home.path().join("work"))?;
         std::fs::create_dir(&bin)?;

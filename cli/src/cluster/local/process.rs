@@ -3,8 +3,8 @@
 //! A node is identified by its pid, start time and boot id, so that another process with the same pid is never mistaken
 //! for the node. Invariants:
 //! - Signals go through a pidfd (pidfd_open(2)). We open the pidfd, check that the process has the recorded start time,
-//!   and then send the signal. Linux before 5.3, as in RHEL 8, has no pidfd. Only on those kernels do we signal the
-//!   plain pid, right after the same check.
+//!   and then send the signal. Linux before 5.3, as in RHEL 8, has no pidfd, and older container engines forbid the
+//!   call. Only without a pidfd do we signal the plain pid, right after the same check.
 //! - A zombie counts as stopped, because in a container its parent may never reap it.
 
 use std::time::{Duration, Instant};
@@ -88,9 +88,9 @@ impl ProcessId {
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
         let held = match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(held) => Some(held),
-            Err(rustix::io::Errno::NOSYS) => None,
             Err(rustix::io::Errno::SRCH) => return Ok(false),
-            Err(error) => return Err(error.into()),
+            // A seccomp filter chooses its own error. If the signal itself is forbidden, kill(2) says so.
+            Err(_) => None,
         };
         // Until the pidfd is open, another process could reuse the pid. So check the process's identity only now.
         if self.state() == ProcessState::Stopped {

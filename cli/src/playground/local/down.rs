@@ -13,6 +13,9 @@ use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, Lock, Plac
 use crate::output::{Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
 
+/// How long a purge waits until files are closed. A process counts as stopped before its last thread has ended.
+const CLOSED_WITHIN: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
     #[command(flatten)]
@@ -66,7 +69,7 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
     forget_processes(&mut cluster);
     cluster.save(places, &lock)?;
     if purge {
-        purge_files(places, &cluster, &lock)?;
+        purge_files(places, &cluster, lock).await?;
         for node in cluster.nodes.iter().filter(|node| !node.made_here) {
             let dir = node.data_dir.display();
             output
@@ -151,14 +154,53 @@ fn forget_processes(cluster: &mut LocalCluster) {
 }
 
 /// Deletes each node's data directory if Holdfast created it. Then deletes the parent directory if that is empty.
-fn purge_files(places: &Places, cluster: &LocalCluster, _lock: &Lock) -> Outcome<()> {
+async fn purge_files(places: &Places, cluster: &LocalCluster, lock: Lock) -> Outcome<()> {
     let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);
     for dir in ours.chain(&cluster.retired) {
-        gone(fs::remove_dir_all(dir), dir)?;
+        delete(dir).await?;
     }
     // The directory stays if it contains other files.
     let _stays = fs::remove_dir(&cluster.data_dir);
-    gone(fs::remove_dir_all(&places.state_dir), &places.state_dir)
+    purge_state(places, lock).await
+}
+
+/// Empties the state directory under the lock. On NFS, the directory itself can go only after the lock file is closed.
+async fn purge_state(places: &Places, lock: Lock) -> Outcome<()> {
+    let dir = &places.state_dir;
+    let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    // While the state file exists, a failed purge can be repeated.
+    let last = [places.state_file(), places.lock_file()];
+    for entry in entries.map_err(|error| Failure::file("list", dir, &error))? {
+        if !last.contains(&entry.path()) {
+            delete(&entry.path()).await?;
+        }
+    }
+    last.iter().try_for_each(|file| gone(fs::remove_file(file), file))?;
+    drop(lock);
+    match fs::remove_dir(dir) {
+        // Another command is taking the lock.
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        // It is a symbolic link.
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => delete(dir).await,
+        removed => gone(removed, dir),
+    }
+}
+
+/// Deletes a file or a directory. On NFS, a deleted file keeps a hidden name in its directory while it is open.
+async fn delete(path: &Path) -> Outcome<()> {
+    let in_use = [io::ErrorKind::DirectoryNotEmpty, io::ErrorKind::ResourceBusy];
+    let begin = Instant::now();
+    loop {
+        let deleted = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        if !deleted.as_ref().is_err_and(|error| in_use.contains(&error.kind())) {
+            return gone(deleted, path);
+        }
+        if begin.elapsed() >= CLOSED_WITHIN {
+            let help = "end the programs that have files open there, or unmount it, and try again";
+            return gone(deleted, path).map_err(|failure| failure.help(help));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 fn gone(deleted: io::Result<()>, path: &Path) -> Outcome<()> {

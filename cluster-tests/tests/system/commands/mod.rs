@@ -4,3 +4,4 @@ mod bench;
 mod foreign_files;
 mod local_cluster;
 mod local_masters;
+mod unusual_hosts;

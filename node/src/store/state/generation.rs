@@ -80,10 +80,15 @@ pub(crate) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {
 /// Removes the directory of a generation that is closed.
 pub(crate) fn discard(path: &Path) {
     // Without this handle, the removal frees the whole database at once.
-    let database = File::options().write(true).open(path.join("db"));
-    if let Err(error) = fs::remove_dir_all(path) {
+    let mut database = File::options().write(true).open(path.join("db")).ok();
+    let removed = fs::remove_dir_all(path).or_else(|_| {
+        // NFS cannot remove a directory that has an open file.
+        database = None;
+        fs::remove_dir_all(path)
+    });
+    if let Err(error) = removed {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old state; the next start removes it");
-    } else if let Ok(database) = database {
+    } else if let Some(database) = database {
         reclaim::gradually(database, path);
     }
 }
