@@ -1,13 +1,12 @@
 //! Cuts that last, and leave a majority of the voters connected.
 //!
 //! The nemesis ends each fault within seconds, which hides a cluster that only waits for the repair. These cuts stay
-//! for twice the time that the cluster may need, while a client writes at every node.
+//! for twice the time that the cluster may need, while the `witnesses` write and watch at every node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::{Command, Request, sessions};
 use holdfast_node::sim::{self, World};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
@@ -16,15 +15,14 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use crate::clients::Shared;
 use crate::history::UnderCuts;
 use crate::invariants::outage_max;
-use crate::{Pattern, Plan};
+use crate::{Pattern, Plan, witnesses};
 
 /// How long a healthy cluster may take to reach the moment of the cuts.
 const MOMENT_MAX: Duration = Duration::from_secs(30);
 /// Often enough to see a leader before its first commit.
 const LOOK_EVERY: Duration = Duration::from_micros(500);
-/// The timeout of one write, which is long enough for the farthest nodes, and the pause before the next one.
-const WRITE_MAX: Duration = Duration::from_secs(2);
-const WRITE_PAUSE: Duration = Duration::from_millis(200);
+/// How long a node whose answers are lost still hears its leader, until their connection times out.
+const ONE_WAY_HEARD: Duration = Duration::from_secs(3);
 
 /// The lasting cuts of a run.
 #[derive(Clone, Debug)]
@@ -33,6 +31,29 @@ pub struct Cuts {
     pub moment: Moment,
     /// The links to cut. With `None` the seed chooses them, cuts some in one direction only, and may kill nodes.
     pub pattern: Option<Pattern>,
+    /// What the cut links lose.
+    pub loss: Loss,
+}
+
+/// What a cut link loses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Every message.
+    All,
+    /// Only large messages, as with a wrong MTU.
+    Large,
+    /// The seed chooses for each link and direction.
+    Mixed,
+}
+
+impl Loss {
+    fn cut(self, world: &World, from: u64, to: u64, random: &mut SmallRng) {
+        if self == Loss::All || (self == Loss::Mixed && random.random_bool(0.5)) {
+            world.cut(from, to);
+        } else {
+            world.narrow(from, to);
+        }
+    }
 }
 
 /// What the cluster is doing when its links are cut.
@@ -55,7 +76,7 @@ impl Moment {
         [Moment::Calm, Moment::Recovery, Moment::Election, Moment::Join, Moment::Removal];
 }
 
-/// Cuts links, and records the writes that are acknowledged meanwhile. On return, the links are still cut.
+/// Cuts links, and records what clients see meanwhile. On return, the links are still cut.
 pub(crate) async fn keep(
     cuts: &Cuts,
     plan: &Plan,
@@ -68,10 +89,12 @@ pub(crate) async fn keep(
     nodes.shuffle(random);
     nodes.sort_by_key(|id| Some(*id) != world.leader());
     match &cuts.pattern {
-        Some(pattern) => pattern.cuts().for_each(|(from, to)| world.cut(nodes[from], nodes[to])),
+        Some(pattern) => pattern
+            .cuts()
+            .for_each(|(from, to)| cuts.loss.cut(world, nodes[from], nodes[to], random)),
         None => {
             let majority = majority(nodes, &voters, random);
-            cut_around(&majority, world, random);
+            cut_around(&majority, cuts.loss, world, random);
             // A bare majority cannot write while one of its disks hangs.
             let recovered = majority.iter().map(|id| world.disk_recovers_at(*id)).max();
             if let Some(left) = recovered.and_then(|at| at.checked_sub(sim::now())) {
@@ -79,13 +102,15 @@ pub(crate) async fn keep(
             }
         }
     }
-    let (began, lasts) = (sim::now(), 2 * outage_max(plan.round_trip_max));
+    // A narrow link shows only once a large message has blocked a connection, which then has to time out.
+    let outage_max = outage_max(plan.round_trip_max) * if cuts.loss == Loss::All { 1 } else { 2 };
+    let watch_max =
+        outage_max + if cuts.pattern.is_some() { Duration::ZERO } else { ONE_WAY_HEARD };
+    let (began, ended) = (sim::now(), sim::now() + outage_max + watch_max);
     shared.recorder.lock().under_cuts =
-        Some(UnderCuts { began, ended: began + lasts, wrote: Vec::new() });
-    for node in world.ids() {
-        sim::spawn(write_until(began + lasts, node, shared.clone()));
-    }
-    sim::sleep(lasts).await;
+        Some(UnderCuts { began, ended, outage_max, watch_max, ..UnderCuts::default() });
+    witnesses::start(shared, cuts.loss, ended);
+    sim::sleep(ended - began).await;
     Ok(())
 }
 
@@ -172,7 +197,7 @@ fn majority(mut nodes: Vec<u64>, voters: &[Vec<u64>], random: &mut SmallRng) -> 
 }
 
 /// Kills nodes and cuts links at random, except for the nodes of `majority` and the links between them.
-fn cut_around(majority: &BTreeSet<u64>, world: &World, random: &mut SmallRng) {
+fn cut_around(majority: &BTreeSet<u64>, loss: Loss, world: &World, random: &mut SmallRng) {
     let share = random.random_range(0.2..0.7);
     for from in world.ids() {
         if !majority.contains(&from) && random.random_bool(0.1) {
@@ -180,22 +205,8 @@ fn cut_around(majority: &BTreeSet<u64>, world: &World, random: &mut SmallRng) {
         }
         for to in world.ids().into_iter().filter(|to| *to != from) {
             if !(majority.contains(&from) && majority.contains(&to)) && random.random_bool(share) {
-                world.cut(from, to);
+                loss.cut(world, from, to, random);
             }
         }
-    }
-}
-
-async fn write_until(ends: Duration, node: u64, shared: Shared) {
-    while sim::now() < ends {
-        let command = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
-        let written = shared.world.write(node, Request { origin: None, command }, WRITE_MAX).await;
-        if written.is_ok_and(|response| response.outcome.is_ok())
-            && sim::now() < ends
-            && let Some(under_cuts) = &mut shared.recorder.lock().under_cuts
-        {
-            under_cuts.wrote.push(sim::now());
-        }
-        sim::sleep(WRITE_PAUSE).await;
     }
 }

@@ -166,14 +166,22 @@ pub struct Ended {
 }
 
 /// The time in which links stayed cut, while a majority was connected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct UnderCuts {
     /// When the links were cut, or later, when the majority's disks had recovered from their faults.
     pub began: Duration,
     /// When they were healed.
     pub ended: Duration,
-    /// When any node acknowledged a write that was sent in that time, in order.
-    pub wrote: Vec<Duration>,
+    /// When any node acknowledged a write that was sent in that time, and its revision, in order.
+    pub wrote: Vec<(Duration, u64)>,
+    /// When each watch reached which revision, by the node on which it began.
+    pub watched: BTreeMap<u64, Vec<(Duration, u64)>>,
+    /// The nodes that in the end were ready although every write through them failed, and since when.
+    pub falsely_ready: BTreeMap<u64, Duration>,
+    /// How long the cluster may take to adapt to the cuts.
+    pub outage_max: Duration,
+    /// How long a watch may take to reach an acknowledged write.
+    pub watch_max: Duration,
 }
 
 /// Everything that was seen in one run.

@@ -28,8 +28,9 @@ mod run;
 #[path = "../../src/scale.rs"]
 pub mod scale;
 mod story;
+mod witnesses;
 
-pub use cuts::{Cuts, Moment};
+pub use cuts::{Cuts, Loss, Moment};
 pub use history::{Answer, Call, Ended, History, LeadSeen, Led, Read, Segment, UnderCuts};
 pub use holdfast_node::sim::Plant;
 pub use invariants::{Invariant, Violation};

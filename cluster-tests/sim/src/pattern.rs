@@ -21,6 +21,19 @@ impl Pattern {
         patterns.filter(|it| orders.iter().all(|order| *it <= it.renamed(order))).collect()
     }
 
+    /// The pattern that cuts these links, each named with its lower place first.
+    #[must_use]
+    pub fn of(nodes: usize, links: &[(usize, usize)]) -> Pattern {
+        Pattern { nodes, links: links.iter().copied().collect() }
+    }
+
+    /// The pattern that separates the first `group` places, which include the leader's, from the others.
+    #[must_use]
+    pub fn split(nodes: usize, group: usize) -> Pattern {
+        let links = (0..group).flat_map(|low| (group..nodes).map(move |high| (low, high)));
+        Pattern { nodes, links: links.collect() }
+    }
+
     /// Whether some majority of the voters all reach each other.
     #[must_use]
     pub fn has_majority(&self) -> bool {

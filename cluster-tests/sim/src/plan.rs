@@ -6,7 +6,7 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::{Cuts, Moment};
+use crate::{Cuts, Loss, Moment};
 
 /// Seeds from this number up to [`CUT`] also inject address changes and disk losses.
 pub const MOVING: u64 = 1_000_000;
@@ -76,11 +76,12 @@ impl Plan {
         if seed < CUT {
             return plan;
         }
+        let loss = [Loss::Large, Loss::All, Loss::Mixed, Loss::All][seed as usize % 4];
         let moment = Moment::ALL[random.random_range(0..Moment::ALL.len())];
         Plan {
             nodes: random.random_range(3..=5),
             lasts: if matches!(moment, Moment::Recovery) { lasts } else { Duration::ZERO },
-            cuts: Some(Cuts { moment, pattern: None }),
+            cuts: Some(Cuts { moment, pattern: None, loss }),
             is_busy: random.random_bool(0.3),
             ..plan
         }

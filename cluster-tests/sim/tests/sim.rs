@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_sim::scale::{report, scale};
-use holdfast_sim::{CUT, Counts, Cuts, MOVING, Moment, Outcome, Pattern, Plan, Plant, run};
+use holdfast_sim::{CUT, Counts, Cuts, Loss, MOVING, Moment, Outcome, Pattern, Plan, Plant, run};
 
 /// How long each simulation injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
@@ -138,17 +138,29 @@ fn nothing_is_violated_where_cuts_last() {
 // guarantee: connected-majority-serves
 #[test]
 fn a_connected_majority_serves_in_every_pattern_of_cuts() {
+    serves_in_patterns("cuts", Loss::All, 1);
+}
+
+// guarantee: connected-majority-serves
+#[test]
+fn a_connected_majority_serves_where_links_lose_large_messages() {
+    serves_in_patterns("narrow links", Loss::Large, scale(1, 6));
+}
+
+/// Runs every `step`th pattern that leaves a majority connected.
+fn serves_in_patterns(name: &str, loss: Loss, step: usize) {
     let all = [3, 4, 5].map(Pattern::all);
     assert_eq!(all.each_ref().map(Vec::len), [6, 20, 90], "the numbers of rooted graphs");
-    let patterns: Vec<_> = all.into_iter().flatten().filter(Pattern::has_majority).collect();
+    let patterns: Vec<_> =
+        all.into_iter().flatten().filter(Pattern::has_majority).step_by(step).collect();
     let (runs, failed) = (patterns.len() * scale(4, 1), Mutex::new(Vec::new()));
-    in_parallel(0..runs as u64, |seed| {
+    in_parallel(wanted_seeds().unwrap_or(0..runs as u64), |seed| {
         let (round, nth) = (seed as usize / patterns.len(), seed as usize % patterns.len());
         let pattern = &patterns[nth];
         let moment = [Moment::Calm, Moment::Election][(round + nth) % 2];
         let plan = Plan {
             nodes: pattern.nodes as u64,
-            cuts: Some(Cuts { moment, pattern: Some(pattern.clone()) }),
+            cuts: Some(Cuts { moment, pattern: Some(pattern.clone()), loss }),
             // A busy run takes much longer, so each pattern has one at most.
             is_busy: round > 0 && nth % 8 == round,
             round_trip_max: Duration::from_millis(if round < 2 { 0 } else { 300 }),
@@ -160,7 +172,58 @@ fn a_connected_majority_serves_in_every_pattern_of_cuts() {
     });
     let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "{} of {runs} runs failed\n{}", failed.len(), failed.join("\n"));
-    report("simulation: patterns of cuts", format!("{} patterns in {runs} runs", patterns.len()));
+    report(
+        &format!("simulation: patterns of {name}"),
+        format!("{} patterns in {runs} runs", patterns.len()),
+    );
+}
+
+// guarantee: connected-majority-serves, one-health-verdict
+#[test]
+fn watches_leave_the_follower_of_a_leader_without_a_quorum() {
+    let broken = |plant| broken_by(Pattern::split(5, 2), Loss::All, plant);
+    assert_eq!(broken(None), BTreeSet::new());
+    assert_eq!(
+        broken(Some(Plant::LostQuorumHidden)),
+        ["ready_nodes_serve", "watches_catch_up"].into()
+    );
+}
+
+// guarantee: connected-majority-serves
+#[test]
+fn a_leader_whose_large_messages_are_lost_is_replaced() {
+    let broken = |plant| broken_by(Pattern::split(3, 1), Loss::Large, plant);
+    assert_eq!(broken(None), BTreeSet::new());
+    assert!(broken(Some(Plant::LinksNotProbed)).contains("connected_majority_serves"));
+}
+
+// The old leader's last follower hears of the next term from a third node, but never from the new leader.
+// guarantee: connected-majority-serves
+#[test]
+fn watches_leave_a_follower_between_two_leaders() {
+    let pattern = Some(Pattern::of(5, &[(0, 1), (0, 2), (0, 3), (1, 4), (2, 4)]));
+    for (seed, round_trip_ms) in [(122, 0), (258, 300)] {
+        let outcome = run(&Plan {
+            nodes: 5,
+            cuts: Some(Cuts {
+                moment: Moment::Election,
+                pattern: pattern.clone(),
+                loss: Loss::All,
+            }),
+            is_busy: false,
+            round_trip_max: Duration::from_millis(round_trip_ms),
+            ..Plan::of(seed, Duration::ZERO)
+        });
+        assert!(outcome.violations.is_empty(), "seed {seed}: {}", outcome.violations[0]);
+    }
+}
+
+/// The invariants that these lasting cuts violate in a calm cluster of nearby nodes.
+fn broken_by(pattern: Pattern, loss: Loss, plant: Option<Plant>) -> BTreeSet<&'static str> {
+    let nodes = pattern.nodes as u64;
+    let cuts = Some(Cuts { moment: Moment::Calm, pattern: Some(pattern), loss });
+    let plan = Plan { nodes, cuts, plant, is_busy: false, ..Plan::of(0, Duration::ZERO) };
+    run(&plan).violations.iter().map(|violation| violation.invariant).collect()
 }
 
 // With these seeds, a sync in the connected majority outlasts its disk's fault by 5 s and by 16 s.

@@ -205,6 +205,11 @@ impl Machine {
         Ok(child)
     }
 
+    /// Turns segmentation offload off, because a virtual link passes offloaded packets whatever its MTU.
+    pub(super) fn send_single_packets(&self) -> anyhow::Result<()> {
+        self.namespace.ip("link set eth0 gso_max_segs 1\n")
+    }
+
     /// Unplugs the network cable.
     ///
     /// # Errors

@@ -145,6 +145,15 @@ impl Site {
         self.switch.ip("neigh flush dev switch\n")
     }
 
+    /// Sets the MTU of a machine's port on the switch. The machine is not told, so its larger packets are lost.
+    ///
+    /// # Errors
+    /// Fails if an `ip` command fails.
+    pub fn set_port_mtu(&self, number: u8, bytes: u32) -> anyhow::Result<()> {
+        self.machine(number).send_single_packets()?;
+        self.switch.ip(&format!("link set port{number} mtu {bytes}\n"))
+    }
+
     fn no_panics(&self) -> anyhow::Result<()> {
         for machine in &self.machines {
             let log = machine.log()?;

@@ -50,6 +50,10 @@ pub enum Plant {
     ForgetfulGoesOn,
     /// A leader without a quorum keeps sending heartbeats to followers that could elect another leader.
     FollowersKept,
+    /// A leader does not tell its followers that it has lost its quorum.
+    LostQuorumHidden,
+    /// Nodes assume that a link which carries small messages also carries large ones.
+    LinksNotProbed,
 }
 
 thread_local! {

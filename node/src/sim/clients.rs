@@ -15,13 +15,12 @@ use crate::request::propose::WriteFailed;
 use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::members::Refused;
+use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// The machine id that all clients share on the simulated network.
 const CLIENTS: u64 = 0;
 /// How long the removal of a member may take.
 const REMOVE_MAX: Duration = Duration::from_secs(5);
-/// How long a watch waits for changes before it reports its progress.
-const IDLE: Duration = Duration::from_millis(500);
 
 /// Why a call has no answer.
 #[derive(Clone, Debug)]
@@ -51,7 +50,7 @@ pub enum Seen {
     },
 }
 
-/// A watch on one node. The watch ends when the node's process ends.
+/// A watch on one node. The watch ends when the node's process ends, or the node is stale.
 pub struct Watching(mpsc::UnboundedReceiver<Seen>);
 
 impl Watching {
@@ -101,14 +100,19 @@ impl World {
     /// Watches the default namespace on a node, starting after `cursor`.
     ///
     /// # Errors
-    /// If the node is not running.
+    /// If the node is not running, or is cut off.
     pub async fn watch(self: &Arc<World>, node: u64, cursor: u64) -> Result<Watching, CallFailed> {
         let (seen, watching) = mpsc::unbounded_channel();
         let opened = self.call(node, "watch", move |node| async move {
+            if node.is_cut_off() {
+                return Err(CallFailed::NotApplied("the node is cut off".to_owned()));
+            }
             let filters = Kind::ALL.map(|kind| Filter::all(&"default".into(), kind));
-            runtime::spawn(hand_out(Watch::new(&node.applied, filters.into(), cursor), seen));
+            let watch = Watch::new(&node.applied, filters.into(), cursor);
+            runtime::spawn(hand_out(node, watch, seen));
+            Ok(())
         });
-        opened.await?;
+        opened.await??;
         Ok(Watching(watching))
     }
 
@@ -180,10 +184,10 @@ async fn within<T>(
     runtime::until(runtime::now() + timeout, call).await.unwrap_or_else(unknown)
 }
 
-/// Forwards a watch's items until the client or the node is gone.
-async fn hand_out(mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
+/// Forwards a watch's items until the client is gone, or the node ends the watch.
+async fn hand_out(node: Arc<Node>, mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
     loop {
-        let found = match watch.next(IDLE).await {
+        let found = match watch.next(STALE_CHECK_EVERY).await {
             Step::Changes(run) => {
                 let mut found = Vec::new();
                 for revision in run.revisions {
@@ -196,6 +200,7 @@ async fn hand_out(mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
                 found.push(Seen::Through(run.through));
                 found
             }
+            Step::Idle if node.is_stale() => return,
             Step::Idle => vec![Seen::Through(watch.cursor())],
             Step::Compacted { oldest } => vec![Seen::Compacted { oldest }],
             Step::Stopping => return,

@@ -3,6 +3,8 @@
 //! Links behave like TCP connections. A message sent on a cut link waits, and arrives late if the link heals soon.
 //! These late arrivals are the source of stale messages. If the link does not heal, the connection breaks, as it would
 //! after a keep-alive timeout. From then on, nothing passes in the other direction either.
+//!
+//! A *narrow* link loses only large messages. Each one blocks its own connection in the same way, and no other.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,6 +26,8 @@ const LATE: Range<Duration> = Duration::from_millis(5)..Duration::from_millis(60
 const RESEND: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(250);
 /// A connection breaks after this much silence.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// The largest message that passes a narrow link.
+const NARROW_BYTES_MAX: usize = 1400;
 
 /// Why a request has no answer.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -56,7 +60,12 @@ struct Link {
     cut: Option<Duration>,
     /// Extra delay per message, plus or minus 50 %.
     slow: Duration,
+    is_narrow: bool,
 }
+
+/// When a lost message blocked one connection, for each machine that has sent such a message on it.
+#[derive(Default)]
+pub(super) struct Blocked(Mutex<BTreeMap<u64, Duration>>);
 
 impl Links {
     pub(super) fn new(seed: u64) -> Links {
@@ -74,7 +83,38 @@ impl Links {
             .get_or_insert_with(runtime::since_start);
     }
 
-    /// Removes any cut or extra delay from the link from `from` to `to`.
+    pub(super) fn narrow(&self, from: u64, to: u64) {
+        locked(&self.inner).links.entry((from, to)).or_default().is_narrow = true;
+    }
+
+    /// Waits while a narrow link loses this message or an earlier one of its connection. Fails if the connection breaks.
+    pub(super) async fn fit(
+        &self,
+        from: u64,
+        to: u64,
+        bytes: usize,
+        blocked: &Blocked,
+    ) -> Result<(), Failure> {
+        loop {
+            let (healed, now) = (self.healed.notified(), runtime::since_start());
+            let is_narrow =
+                locked(&self.inner).links.get(&(from, to)).is_some_and(|it| it.is_narrow);
+            let breaks = {
+                let mut blocked = locked(&blocked.0);
+                if blocked.values().any(|since| *since + SILENCE_MAX <= now) {
+                    return Err(Failure::Lost);
+                }
+                if !is_narrow || (bytes <= NARROW_BYTES_MAX && !blocked.contains_key(&from)) {
+                    blocked.remove(&from);
+                    return Ok(());
+                }
+                *blocked.entry(from).or_insert(now) + SILENCE_MAX
+            };
+            runtime::until(runtime::now() + (breaks - now), healed).await.ok_or(Failure::Lost)?;
+        }
+    }
+
+    /// Removes any fault from the link from `from` to `to`.
     pub(super) fn mend(&self, from: u64, to: u64) {
         locked(&self.inner).links.remove(&(from, to));
         self.healed.notify_waiters();

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
-use super::links::Failure;
+use super::links::{Blocked, Failure};
 use super::stubs::Security;
 use super::world::{Process, World};
 use crate::raft::roster::distances::DIAL_TRIPS;
@@ -44,6 +44,7 @@ pub(crate) struct Channel {
     endpoint: Arc<str>,
     /// The process that accepted the connection.
     server: Arc<Host>,
+    blocked: Arc<Blocked>,
 }
 
 impl Dialer {
@@ -63,7 +64,15 @@ impl Dialer {
         let (to, server) = connected.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)?;
         // Sleep for the TLS handshake only. The other two of the `DIAL_TRIPS` are the TCP handshake and `Hello`.
         runtime::sleep(world.links.round_trip(*from, to) * (DIAL_TRIPS - 2)).await;
-        Ok((Channel { dialer: self.clone(), endpoint: endpoint.into(), server }, None))
+        Ok((
+            Channel {
+                dialer: self.clone(),
+                endpoint: endpoint.into(),
+                server,
+                blocked: Arc::default(),
+            },
+            None,
+        ))
     }
 }
 
@@ -83,21 +92,29 @@ impl Service<Request<Body>> for Channel {
 
 impl Channel {
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, Failure> {
-        let Channel { dialer: Dialer { world, machine: from, .. }, endpoint, server } = self;
+        let Channel { dialer: Dialer { world, machine: from, .. }, endpoint, server, blocked } =
+            self;
         let listener = world.resolve(&endpoint).await?;
         let to = listener.machine;
         let method: Arc<str> = request.uri().path().rsplit('/').next().unwrap_or_default().into();
-        let request = request.map(|body| carry(body, &world, from, to, &method));
+        let (head, body) = request.into_parts();
+        let (body, bytes) = carry(body, &world, from, to, &method, &blocked);
+        let request = Request::from_parts(head, body);
+        world.links.fit(from, to, bytes, &blocked).await?;
+        let connection = Arc::clone(&blocked);
         let (network, kind) = (Arc::clone(&world), Arc::clone(&method));
         let accept = move |process: &Process| {
             let is_connected = listener.is_shared || Arc::ptr_eq(&process.host, &server);
             let Process { gate, mut service, .. } = process.clone();
             is_connected.then_some(async move {
                 let Ok(response) = service.call(request).await;
-                gate.sign(response).map(|body| carry(body, &network, to, from, &kind))
+                let (head, body) = gate.sign(response).into_parts();
+                let (body, bytes) = carry(body, &network, to, from, &kind, &connection);
+                (Response::from_parts(head, body), bytes)
             })
         };
-        let response = world.exchange(from, to, &method, accept).await?;
+        let (response, bytes) = world.exchange(from, to, &method, accept).await?;
+        world.links.fit(to, from, bytes, &blocked).await?;
         if let Some(status) = Status::from_header_map(response.headers()) {
             world.note(format_args!("n{from} is refused by n{to}: {}", status.message()));
         }
@@ -108,11 +125,21 @@ impl Channel {
 /// Sends an HTTP body over the simulated network, and returns the receiver's end of that body.
 ///
 /// Frames that are already available are sent with the headers. So a unary call is one message in each direction.
-fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) -> Body {
+/// The second result is the size of those frames.
+fn carry(
+    body: Body,
+    world: &Arc<World>,
+    from: u64,
+    to: u64,
+    kind: &Arc<str>,
+    blocked: &Arc<Blocked>,
+) -> (Body, usize) {
     let (mut frames, (arrive, arrived)) = (BodyStream::new(body), mpsc::unbounded_channel());
     let received = Body::new(StreamBody::new(UnboundedReceiverStream::new(arrived)));
+    let mut bytes = 0;
     while let Some(frame) = frames.next().now_or_never() {
-        let Some(frame) = frame else { return received };
+        bytes += size(&frame);
+        let Some(frame) = frame else { return (received, bytes) };
         arrive.send(frame).expect("the receiver is in scope");
     }
     // As in hyper, a task of the sending process reads the body. `None` means that the body has ended normally.
@@ -123,14 +150,17 @@ fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) ->
             && send.send((runtime::since_start() + transfer_time(&frame), frame)).is_ok()
         {}
     });
-    let (world, kind) = (Arc::clone(world), Arc::clone(kind));
+    let (world, kind, blocked) = (Arc::clone(world), Arc::clone(kind), Arc::clone(blocked));
     runtime::spawn_outside(async move {
         let lost = || Some(Err(Status::unavailable(Failure::Lost.to_string())));
         loop {
             // If the sending process died, deliver an error. A real kernel would reset the connection in that case.
             let (sent, frame) =
                 in_flight.recv().await.unwrap_or_else(|| (runtime::since_start(), lost()));
-            let crossed = world.cross(from, to, &kind, sent).await;
+            let crossed = match world.links.fit(from, to, size(&frame), &blocked).await {
+                Ok(()) => world.cross(from, to, &kind, sent).await,
+                Err(lost) => Err(lost),
+            };
             let Some(frame) = crossed.map_or_else(|_| lost(), |()| frame) else { return };
             let is_last = frame.is_err();
             if arrive.send(frame).is_err() || is_last {
@@ -138,10 +168,13 @@ fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) ->
             }
         }
     });
-    received
+    (received, bytes)
 }
 
 fn transfer_time(frame: &Option<Frame>) -> Duration {
-    let data = frame.iter().flatten().find_map(|frame| frame.data_ref());
-    BYTE_TIME * data.map_or(0, |data| u32::try_from(data.len()).unwrap_or(u32::MAX))
+    BYTE_TIME * u32::try_from(size(frame)).unwrap_or(u32::MAX)
+}
+
+fn size(frame: &Option<Frame>) -> usize {
+    frame.iter().flatten().find_map(|frame| frame.data_ref()).map_or(0, |data| data.len())
 }

@@ -174,6 +174,12 @@ impl World {
         Some(Lead { term: lead.term, leader })
     }
 
+    /// Whether a node runs, and would answer `/readyz` with 200.
+    #[must_use]
+    pub fn is_ready(&self, id: u64) -> bool {
+        self.node(id).is_some_and(|node| node.readiness().is_ok())
+    }
+
     /// A node's applied state; `None` if the node is not running.
     #[must_use]
     pub fn applied(&self, id: u64) -> Option<State> {
@@ -195,6 +201,12 @@ impl World {
             }
         }
         missing
+    }
+
+    /// Makes the link from one node to another lose large messages, as with a wrong MTU.
+    pub fn narrow(&self, from: u64, to: u64) {
+        self.note(format_args!("narrow n{from} to n{to}"));
+        self.links.narrow(from, to);
     }
 
     /// Cuts the link from one node to another.

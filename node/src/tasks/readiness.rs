@@ -4,6 +4,9 @@
 //! reach the leader, and has caught up. Readiness ends after a silence of one election timeout (longer on slow links),
 //! because another node may lead by then. A node whose Raft is blocked on the disk is not ready, because it cannot
 //! apply what the others commit. A node whose disk is only slow is ready, and reports the slow disk.
+//! No node is ready while its leader cannot commit, even if heartbeats pass.
+//!
+//! Watches outlast a short loss of readiness, such as an election. They end once the node is *stale*.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,6 +22,12 @@ use crate::request::node::Node;
 /// How long calls must fail before the leader counts as unreachable. A single call can fail when a connection is
 /// replaced.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
+/// How long a node keeps serving watches while it has no contact with a leader, or lags behind the leader.
+const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
+/// How long it keeps serving them under a leader that cannot commit. That leader took about two seconds to notice.
+const QUORUM_LOSS_MAX: Duration = Duration::from_secs(1);
+/// How often a watch without events checks [`Node::is_stale`].
+pub(crate) const STALE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The status of a ready node, including the leader that executes its calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +54,8 @@ pub(crate) enum NotReady {
     Silent { leader: u64, limit_ms: u64 },
     #[error("this node leads, but no quorum has answered for {limit_ms} ms")]
     NoQuorum { limit_ms: u64 },
+    #[error("the leader, n{leader}, has no quorum that stores its entries")]
+    CannotCommit { leader: u64 },
     #[error("this node is waiting for its disk while n{leader} leads: {slow}")]
     Behind { leader: u64, slow: String },
     #[error("this node is catching up: it has applied entry {applied} of {committed}")]
@@ -78,16 +89,33 @@ impl Node {
         if !is_led && let Some(waits) = self.peers.roster().forks.waits() {
             return Err(NotReady::Moved(waits));
         }
+        let own = self.peers.own().node_id;
+        let lacks_quorum = self.peers.roster().quorum_loss.duration(term).is_some();
         match lead.leader {
             Leader::None => Err(NotReady::NoLeader { term }),
             Leader::Me(_) if !in_touch => Err(NotReady::NoQuorum { limit_ms }),
             Leader::Other(leader) if !in_touch => Err(NotReady::Silent { leader, limit_ms }),
-            Leader::Me(_) => Ok(Ready { leader: self.peers.own().node_id, term, slow }),
+            Leader::Me(_) if lacks_quorum => Err(NotReady::CannotCommit { leader: own }),
+            Leader::Other(leader) if lacks_quorum => Err(NotReady::CannotCommit { leader }),
+            Leader::Me(_) => Ok(Ready { leader: own, term, slow }),
             Leader::Other(leader) => match slow {
                 Some(slow) if self.is_behind(term) => Err(NotReady::Behind { leader, slow }),
                 slow => self.follows(&lead, leader).map(|()| Ready { leader, term, slow }),
             },
         }
+    }
+
+    /// Whether the cluster may be committing writes of which this node hears nothing. Such a node starts no watch.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        !self.is_in_touch(OUT_OF_TOUCH_MAX)
+            || self.peers.roster().quorum_loss.latest() >= Some(QUORUM_LOSS_MAX)
+    }
+
+    /// Whether a watch without events must move to another node. Lag matters because a node with a hung disk or a narrow
+    /// link still hears from the leader, but would never report a grant to a waiting client.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.is_cut_off()
+            || self.inbox.lag.behind_for(self.applied.index()) >= Some(OUT_OF_TOUCH_MAX)
     }
 
     /// The leader that this node hears from. Returns this node's own id if a quorum follows this node.
@@ -117,12 +145,12 @@ impl Node {
         if let Some(committed) = self.inbox.lag.behind(applied) {
             return Err(NotReady::CatchingUp { applied, committed });
         }
-        match self.peers.roster().distances.link(leader) {
-            Some(link)
-                if link.failed_at > Some(lead.since)
-                    && link.since.elapsed() > UNREACHABLE_AFTER =>
-            {
-                Err(NotReady::Unreachable { leader, cause: link.last_error })
+        let distances = &self.peers.roster().distances;
+        let Some(link) = distances.link(leader) else { return Ok(()) };
+        let is_current = link.failed_at > Some(lead.since) || distances.is_narrow(leader);
+        match link.failure() {
+            Some((since, cause)) if is_current && since.elapsed() > UNREACHABLE_AFTER => {
+                Err(NotReady::Unreachable { leader, cause: cause.to_owned() })
             }
             Some(_) | None => Ok(()),
         }

@@ -23,11 +23,13 @@ mod one_leader_a_term;
 mod one_value_per_create;
 mod progress_after_heal;
 mod reads_are_fresh;
+mod ready_nodes_serve;
 mod removed_ids_stay_removed;
 mod replicas_agree;
 mod stored_objects_are_whole;
 mod tenure;
 mod transactions_are_isolated;
+mod watches_catch_up;
 mod watches_complete;
 mod writes_take_effect_once;
 
@@ -89,10 +91,12 @@ invariants![
     one_value_per_create,
     progress_after_heal,
     reads_are_fresh,
+    ready_nodes_serve,
     removed_ids_stay_removed,
     replicas_agree,
     stored_objects_are_whole,
     transactions_are_isolated,
+    watches_catch_up,
     watches_complete,
     writes_take_effect_once,
 ];

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Role, State};
-use holdfast_cluster_tests::{Cluster, HANG, Options, Percentiles, bound, millis, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, Percentiles, bound, http, millis, report, scale,
+};
 use tokio::time::Instant;
 
+use crate::quick::locks::named::{enqueue, granted, lasting_lock};
 use crate::support::writers::Writers;
 
 async fn start(options: Options) -> anyhow::Result<Cluster> {
@@ -103,6 +106,40 @@ async fn leader_that_keeps_one_follower_is_replaced() -> anyhow::Result<()> {
         cluster.finish().await?;
     }
     Ok(())
+}
+
+/// The leader's last follower still gets heartbeats, but learns nothing of the grants that the majority makes.
+// guarantee: connected-majority-serves, one-health-verdict
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_in_the_leaders_minority_sends_its_waiters_away() -> anyhow::Result<()> {
+    let cluster = Cluster::start(5, Options { network: true, ..Options::electing() }).await?;
+    let (client, mut holders, mut waiters) = (cluster.client(), Vec::new(), Vec::new());
+    // Each waiter watches a random node.
+    for name in (0..scale(32, 12)).map(|nth| format!("lock-{nth}")) {
+        holders.push(lasting_lock(&client, &name).hold().await?);
+        waiters.push(enqueue(&client, lasting_lock(&cluster.client_with(|_| {}), &name)).await?);
+    }
+    let (old, cut) = cut_leader(&cluster, |cluster, leader| {
+        cluster.partition(&[leader[0], (leader[0] + 1) % 5]);
+    })
+    .await?;
+    let follower = cluster.endpoint((old + 1) % 5);
+    let is_unready = async || {
+        let page = http::get(&follower, "/readyz").await.ok()?;
+        (page.status == 503 && page.body.contains("has no quorum")).then(|| cut.elapsed())
+    };
+    let unready = cluster.wait("the follower is not ready", is_unready).await?;
+    futures::future::try_join_all(holders.into_iter().map(|held| held.release())).await?;
+    let grants = futures::future::try_join_all(waiters.into_iter().map(granted)).await?;
+    let (took, count) = (cut.elapsed(), grants.len());
+    report(
+        "two of five cut off",
+        format!("not ready after {unready:?}, {count} grants after {took:?}"),
+    );
+    ensure!(took < bound(Duration::from_secs(5)), "{took:?}");
+    cluster.heal();
+    cluster.settled().await?;
+    cluster.finish().await
 }
 
 /// A leader whose outgoing messages are lost is replaced, although it still receives messages from the other nodes.

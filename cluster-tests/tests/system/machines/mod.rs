@@ -15,6 +15,7 @@ mod removed;
 mod shell;
 mod three_machines;
 mod wrong_address;
+mod wrong_mtu;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -155,7 +156,7 @@ async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
     .await
 }
 
-/// A client that uses only these machines, even if it learns of others.
+/// A client that is given only these machines. It learns of the others.
 pub(crate) fn client_of(site: &Site, numbers: &[u8]) -> Client {
     let endpoints = numbers.iter().map(|number| site.machine(*number).endpoint()).collect();
     site.client_with(|config| config.endpoints = endpoints)

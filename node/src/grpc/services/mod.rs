@@ -33,7 +33,7 @@ mod stm;
 mod trust;
 mod upload;
 pub(crate) mod waiting;
-pub(crate) mod watch;
+mod watch;
 mod watched_ids;
 
 use std::sync::Arc;

@@ -18,14 +18,12 @@ use crate::grpc::status::WatchEnded;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime;
-use crate::tasks::readiness::NotReady;
+use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// By default, a watch that has had no events for this long sends an empty response with the current revision.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 /// Minimum idle time before a progress report, in milliseconds.
 const PROGRESS_MS_MIN: u32 = 100;
-/// How long a node keeps serving watches while it has no contact with a leader, or lags behind the leader.
-pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
 /// Pause before the budget ends a watch. Clients resume a watch at once, and would otherwise spin.
 const OVERLOADED_PAUSE: Duration = Duration::from_millis(250);
 
@@ -45,7 +43,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
         }
         ms => Duration::from_millis(ms.into()),
     };
-    if !node.is_in_touch(OUT_OF_TOUCH_MAX) {
+    if node.is_cut_off() {
         return Err(node.watch_ended(WatchEnded::OutOfTouch));
     }
     let permit = call.link.as_ref().map(|link| Arc::clone(&link.watches).try_acquire_owned());
@@ -61,9 +59,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
     let from = ids.check(&call, &namespace, cursor).await?;
     Ok(feed::stream(call.node, "watch", |feed| async move {
         let (_permit, watch) = (permit, Watch::new(&feed.node.applied, filters, from));
-        Watcher { feed, progress, lags_since: None, start: cursor, ids, removed: None }
-            .run(watch)
-            .await
+        Watcher { feed, progress, start: cursor, ids, removed: None }.run(watch).await
     }))
 }
 
@@ -71,8 +67,6 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
-    /// When the node began to lag behind its leader, as sampled at each progress report.
-    lags_since: Option<runtime::Instant>,
     /// The client wants the changes after this revision. The watch may begin earlier, to see a removal.
     start: u64,
     ids: WatchedIds,
@@ -113,11 +107,12 @@ impl Watcher {
         let ended = loop {
             let idle = self.progress.saturating_sub(begin.elapsed());
             let step = tokio::select! {
-                step = watch.next(idle) => step,
+                step = watch.next(idle.min(STALE_CHECK_EVERY)) => step,
                 status = self.feed.closed() => return Err(status),
             };
             let run = match step {
-                Step::Idle if self.is_out_of_touch() => break WatchEnded::OutOfTouch,
+                Step::Idle if self.feed.node.is_stale() => break WatchEnded::OutOfTouch,
+                Step::Idle if idle > STALE_CHECK_EVERY => continue,
                 Step::Idle => return Ok(Vec::new()),
                 Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
                 Step::Stopping => break WatchEnded::Stopping,
@@ -143,23 +138,10 @@ impl Watcher {
                 }
             }
             if !passed.is_empty() {
-                self.lags_since = None;
                 return Ok(passed);
             }
         };
         Err(self.feed.node.watch_ended(ended))
-    }
-
-    /// Whether this node has had no leader, or has lagged behind the leader, for too long to serve watches. Lag matters
-    /// because a node with a hung disk still hears from the leader, but would never report a grant to a waiting client.
-    fn is_out_of_touch(&mut self) -> bool {
-        let lags = matches!(
-            self.feed.node.readiness(),
-            Err(NotReady::Behind { .. } | NotReady::CatchingUp { .. })
-        );
-        self.lags_since = lags.then(|| self.lags_since.unwrap_or_else(runtime::now));
-        self.lags_since.is_some_and(|since| since.elapsed() >= OUT_OF_TOUCH_MAX)
-            || !self.feed.node.is_in_touch(OUT_OF_TOUCH_MAX)
     }
 }
 

@@ -23,8 +23,9 @@ impl Link {
         let opened = async move {
             let roster = Arc::clone(&link.roster);
             let requests = ReceiverStream::new(requests).map(move |request| {
-                let synced = roster.synced(request.vote.leader_id.term);
-                convert::append_to_wire(request, synced)
+                let term = request.vote.leader_id.term;
+                let lacks_quorum = roster.quorum_loss.duration(term).is_some();
+                convert::append_to_wire(request, roster.synced(term), lacks_quorum)
             });
             let opened = async {
                 let connection = link.connection().await?;

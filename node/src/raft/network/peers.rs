@@ -146,7 +146,9 @@ impl Peers {
         link.connection().await.map_err(|status| connection::cause(&status))?;
         let sent = runtime::now();
         let send = async |mut rpc: Rpc, request| rpc.report(request).await;
-        match link.call(peer::ReportRequest {}, send).await {
+        // A large answer that is lost would block the heartbeats on this connection.
+        let own_only = !self.roster.distances.is_wide(node);
+        match link.call(peer::ReportRequest { own_only, ..Default::default() }, send).await {
             Ok(reports) => Ok((reports, sent.elapsed())),
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok((Default::default(), sent.elapsed()))
@@ -221,6 +223,15 @@ impl Peers {
         let send = async |mut rpc: Rpc, request| rpc.forward(request).await;
         let opened = self.call(leader, deadline, ReceiverStream::new(requests), send).await?;
         Ok(ForwardStream { node: leader, opened })
+    }
+}
+
+impl Link {
+    /// Sends this many bytes, which the member sends back. Returns whether the member has answered.
+    pub(crate) async fn echoes(&self, bytes: usize) -> bool {
+        let request = peer::ReportRequest { own_only: true, padding: vec![0; bytes].into() };
+        let called = self.call(request, async |mut rpc: Rpc, request| rpc.report(request).await);
+        called.await.err().is_none_or(|status| status.code() == Code::Unimplemented)
     }
 }
 

@@ -27,6 +27,8 @@ struct Rounds {
     began: Instant,
     /// Whether the last catch-up round took at most `ROUND_MAX`.
     kept_up: bool,
+    /// Since when each append has found this node behind. A silence of the leader does not reset it.
+    behind_since: Option<Instant>,
 }
 
 impl Lag {
@@ -39,7 +41,8 @@ impl Lag {
     pub(crate) fn awaits_snapshot(&self, index: u64) {
         let mut rounds = locked(&self.0);
         let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
-        *rounds = Some(Rounds::first(runtime::now(), committed));
+        let behind_since = rounds.and_then(|rounds| rounds.behind_since);
+        *rounds = Some(Rounds { behind_since, ..Rounds::first(runtime::now(), committed) });
     }
 
     /// Returns the leader's commit index if this node is behind, and `None` if this node has caught up.
@@ -47,27 +50,47 @@ impl Lag {
         self.behind_at(runtime::now(), applied)
     }
 
+    /// How long this node has been behind; `None` if it has caught up.
+    pub(crate) fn behind_for(&self, applied: u64) -> Option<Duration> {
+        let rounds = (*locked(&self.0)).filter(|it| it.is_behind(runtime::now(), applied))?;
+        Some(rounds.behind_since?.elapsed())
+    }
+
     fn heard_at(&self, now: Instant, committed: u64, applied: u64) {
         let mut rounds = locked(&self.0);
         let committed = rounds.map_or(committed, |rounds| rounds.committed.max(committed));
-        *rounds = Some(match *rounds {
+        let next = match *rounds {
             Some(last) if now > last.heard + SILENCE_MAX => Rounds::first(now, committed),
             Some(last) if applied < last.goal => Rounds { committed, heard: now, ..last },
             Some(last) => Rounds { kept_up: last.is_short(now), ..Rounds::first(now, committed) },
             None => Rounds::first(now, committed),
-        });
+        };
+        let since = rounds.and_then(|last| last.behind_since).unwrap_or(now);
+        *rounds =
+            Some(Rounds { behind_since: next.is_behind(now, applied).then_some(since), ..next });
     }
 
     fn behind_at(&self, now: Instant, applied: u64) -> Option<u64> {
         let rounds = (*locked(&self.0))?;
-        let keeps_up = rounds.is_short(now) && (rounds.kept_up || applied >= rounds.goal);
-        (applied < rounds.committed && !keeps_up).then_some(rounds.committed)
+        rounds.is_behind(now, applied).then_some(rounds.committed)
     }
 }
 
 impl Rounds {
     fn first(now: Instant, committed: u64) -> Rounds {
-        Rounds { committed, heard: now, goal: committed, began: now, kept_up: false }
+        Rounds {
+            committed,
+            heard: now,
+            goal: committed,
+            began: now,
+            kept_up: false,
+            behind_since: None,
+        }
+    }
+
+    fn is_behind(&self, now: Instant, applied: u64) -> bool {
+        let keeps_up = self.is_short(now) && (self.kept_up || applied >= self.goal);
+        applied < self.committed && !keeps_up
     }
 
     fn is_short(&self, now: Instant) -> bool {
@@ -114,5 +137,15 @@ mod tests {
         lag.heard(10, 10);
         lag.awaits_snapshot(500);
         assert_eq!([10, 500].map(|applied| lag.behind(applied)), [Some(500), None]);
+    }
+
+    #[test]
+    fn only_catching_up_resets_the_time_behind() {
+        let lag = Lag::default();
+        lag.heard_at(runtime::now() - 2 * SILENCE_MAX, 500, 10);
+        lag.heard(500, 10);
+        lag.awaits_snapshot(500);
+        assert!(lag.behind_for(10) >= Some(2 * SILENCE_MAX));
+        assert_eq!(lag.behind_for(500), None);
     }
 }

@@ -21,6 +21,9 @@ pub(crate) const ANSWER_TRIPS: u32 = 2;
 
 /// How many times per term a node lets one candidate go first. The candidate may never win, so there is a limit.
 const YIELDS_MAX: u32 = 2;
+/// How long a node does without the voters that its large packets do not reach. It would be a poor leader, but its log
+/// may make it the only possible one. Distant nodes need most of this time for an election.
+const STAND_BACK: Duration = Duration::from_secs(3);
 
 /// Decides when this node may ask for votes.
 #[derive(Default)]
@@ -40,12 +43,20 @@ struct Inner {
     yields: BTreeMap<u64, (u64, u32)>,
     /// The last term in which this node stood for election, and the number of terms in which it has stood.
     campaigns: (u64, u64),
+    /// When this node first held back a pre-vote because of a narrow link, since it last knew a leader or stood.
+    stands_back_since: Option<Instant>,
 }
 
 impl Candidacy {
     /// Records that `node` is the leader, or is about to become the leader.
     pub(crate) fn await_leader(&self, node: u64) {
-        locked(&self.0).awaited = Some((node, runtime::now()));
+        let mut inner = locked(&self.0);
+        (inner.awaited, inner.stands_back_since) = (Some((node, runtime::now())), None);
+    }
+
+    /// Returns whether to hold back a pre-vote on a link that loses large packets, so that other candidates go first.
+    pub(crate) fn stands_back(&self) -> bool {
+        locked(&self.0).stands_back_since.get_or_insert_with(runtime::now).elapsed() < STAND_BACK
     }
 
     /// Stops waiting for a leader whose process has exited.
@@ -89,6 +100,7 @@ impl Candidacy {
         inner.asked.insert(voter, runtime::now());
         if term > inner.campaigns.0 {
             inner.campaigns = (term, inner.campaigns.1 + 1);
+            inner.stands_back_since = None;
         }
     }
 
@@ -155,5 +167,15 @@ mod tests {
         assert!(!candidacy.may_ask(2, trips));
         candidacy.leader_ended();
         assert!(candidacy.may_ask(2, trips));
+    }
+
+    #[test]
+    fn a_node_with_narrow_links_stands_back_for_a_limited_time_after_each_leader() {
+        let candidacy = Candidacy::default();
+        assert!(candidacy.stands_back());
+        locked(&candidacy.0).stands_back_since = Some(runtime::now() - STAND_BACK);
+        assert!(!candidacy.stands_back());
+        candidacy.await_leader(1);
+        assert!(candidacy.stands_back());
     }
 }

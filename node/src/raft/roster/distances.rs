@@ -23,6 +23,9 @@ const MEASURED_FOR: Duration = Duration::from_secs(10);
 /// Number of round trips needed to open a connection: the TCP and TLS handshakes, and the `Hello` call.
 pub(crate) const DIAL_TRIPS: u32 = 3;
 
+/// The error that is reported for a narrow link.
+const NARROW: &str = "the link loses large packets; check the MTU";
+
 /// Round-trip times and failures of this node's calls to each other node, keyed by node id.
 #[derive(Default)]
 pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
@@ -39,6 +42,18 @@ pub(crate) struct Link {
     pub(crate) failed_at: Option<Instant>,
     /// The last error, kept even after the link recovers. Empty if no call has failed.
     pub(crate) last_error: String,
+    pub(crate) width: Width,
+}
+
+/// Whether a link carries large packets, as `health::probe` has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Width {
+    /// No probe has had a result, or a call has failed since the last probe passed.
+    Unknown,
+    /// Large packets pass in both directions.
+    Wide,
+    /// Small packets pass, but large ones are lost in at least one direction.
+    Narrow { since: Instant },
 }
 
 impl Distances {
@@ -66,6 +81,33 @@ impl Distances {
             link.since = began;
         }
         link.last_error = cause;
+        if link.width == Width::Wide {
+            link.width = Width::Unknown;
+        }
+    }
+
+    /// Notes the result of a probe. A link that stays narrow keeps the time of the first such result.
+    pub(crate) fn probed(&self, node: u64, width: Width) {
+        let mut links = locked(&self.0);
+        let Some(link) = links.get_mut(&node) else { return };
+        match (link.width, width) {
+            (_, Width::Unknown) | (Width::Narrow { .. }, Width::Narrow { .. }) => {}
+            (Width::Narrow { .. }, Width::Wide) => {
+                (link.width, link.since, link.last_error) =
+                    (width, runtime::now(), NARROW.to_owned());
+            }
+            (Width::Unknown | Width::Wide, _) => link.width = width,
+        }
+    }
+
+    /// Whether the link to `node` is known to carry large packets.
+    pub(crate) fn is_wide(&self, node: u64) -> bool {
+        locked(&self.0).get(&node).is_some_and(|link| link.width == Width::Wide)
+    }
+
+    /// Whether the link to `node` is known to lose large packets.
+    pub(crate) fn is_narrow(&self, node: u64) -> bool {
+        locked(&self.0).get(&node).is_some_and(|link| matches!(link.width, Width::Narrow { .. }))
     }
 
     /// Forgets a node that is no longer a member.
@@ -115,7 +157,25 @@ impl Distances {
 impl Link {
     fn new(since: Instant) -> Link {
         let (samples, last_error) = Default::default();
-        Link { samples, measured_at: since, since, failed_at: None, last_error }
+        Link {
+            samples,
+            measured_at: since,
+            since,
+            failed_at: None,
+            last_error,
+            width: Width::Unknown,
+        }
+    }
+
+    /// Since when and why the link fails; `None` if it works.
+    pub(crate) fn failure(&self) -> Option<(Instant, &str)> {
+        match self.width {
+            // A large message blocks its connection until that times out, so a narrow link also fails briefly.
+            Width::Narrow { since } if self.round_trip().is_some() => Some((since, NARROW)),
+            Width::Narrow { .. } | Width::Unknown | Width::Wide => {
+                self.failed_at.map(|_| (self.since, self.last_error.as_str()))
+            }
+        }
     }
 
     /// The round-trip time; `None` without a recent measurement.
@@ -211,5 +271,20 @@ mod tests {
         distances.answered(2, runtime::now(), WORK);
         let link = distances.link(2).expect("called");
         assert_eq!((link.failed_at, link.last_error.as_str()), (None, "no answer"));
+    }
+
+    #[test]
+    fn a_narrow_link_fails_until_a_probe_passes() {
+        let (distances, since) = (measured(&[1]), runtime::now());
+        distances.probed(2, Width::Narrow { since });
+        distances.failed(2, since + WORK, "no answer".to_owned());
+        distances.answered(2, since + WORK, WORK);
+        distances.probed(2, Width::Unknown);
+        distances.probed(2, Width::Narrow { since: since + WORK });
+        assert_eq!(distances.link(2).expect("called").failure(), Some((since, NARROW)));
+        distances.probed(2, Width::Wide);
+        assert_eq!(distances.link(2).expect("called").failure(), None);
+        distances.failed(2, since + WORK, "no answer".to_owned());
+        assert!(!distances.is_wide(2), "a large message may have blocked the connection");
     }
 }

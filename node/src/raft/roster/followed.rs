@@ -6,10 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Instant, locked};
+
+/// A node is *stuck* if it lacks entries, and has stored none for this long.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Tracks how each other node has answered this node's appends, in the latest term in which this node was leader.
 #[derive(Default)]
@@ -33,6 +37,8 @@ pub(crate) struct Contact {
     pub(crate) entries_error: Option<(Instant, String)>,
     /// Whether the node gets no heartbeats, so that it can vote for another leader.
     pub(crate) is_released: bool,
+    /// While the node lacks entries: the last index that it is known to have, and since when that has not changed.
+    lacking: Option<(Option<u64>, Instant)>,
 }
 
 impl Followed {
@@ -63,6 +69,21 @@ impl Followed {
             let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
             contact.entries_error = error.map(|cause| (since(), cause.to_owned()));
         });
+    }
+
+    /// Records that a node's log matches up to index `matched`, while this leader's log ends at `last`.
+    pub(crate) fn stored(&self, node: u64, term: u64, matched: Option<u64>, last: Option<u64>) {
+        self.update(node, term, |contact| {
+            let unchanged = contact.lacking.filter(|(before, _)| *before == matched);
+            contact.lacking =
+                (matched < last).then(|| unchanged.unwrap_or((matched, runtime::now())));
+        });
+    }
+
+    /// Whether the replication of `term` to `node` makes no progress, be it for the disk or the network.
+    pub(crate) fn is_stuck(&self, node: u64, term: u64) -> bool {
+        let lacking = self.contact(node, term).and_then(|contact| contact.lacking);
+        lacking.is_some_and(|(_, since)| since.elapsed() >= STUCK_AFTER)
     }
 
     /// Pauses the heartbeats of `term` to these nodes, and resumes all others. Returns the newly released nodes.
@@ -120,6 +141,7 @@ impl Followed {
             error: None,
             entries_error: None,
             is_released: false,
+            lacking: None,
         };
         let mut contacts = locked(&self.contacts);
         let contact = contacts.entry(node).or_insert_with(new);
@@ -134,8 +156,6 @@ impl Followed {
 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const OWN: u64 = 1;

@@ -25,6 +25,7 @@ mod forks;
 mod greeting;
 mod keys;
 mod memory;
+mod quorum_loss;
 pub(crate) mod reports;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
@@ -80,6 +81,7 @@ pub(crate) struct Roster {
     renewed: watch::Sender<u64>,
     /// Which nodes follow this node, and when each was last known to do so.
     pub(crate) followed: Followed,
+    pub(crate) quorum_loss: quorum_loss::QuorumLoss,
     pub(crate) notices: Notices,
     pub(crate) distances: Distances,
     pub(crate) candidacy: Candidacy,
@@ -128,6 +130,7 @@ impl Roster {
             told: Mutex::default(),
             renewed: watch::channel(0).0,
             followed: Followed::default(),
+            quorum_loss: quorum_loss::QuorumLoss::default(),
             notices: Notices::default(),
             distances: Distances::default(),
             candidacy: Candidacy::default(),

@@ -3,10 +3,12 @@
 //! Each node writes a [`report`] of what it knows first-hand. Once a second, its [`survey`] fetches from every other
 //! node that node's own report and the reports that it has collected. So a node gets the leader's report even if it
 //! reaches the leader only through a third node. The [`verdict`] is a pure function of the reports.
+//! A [`probe`] finds the links that carry these small calls, but lose large packets.
 //!
 //! Invariant: no step waits for a quorum or a disk.
 
 mod changes;
+mod probe;
 mod report;
 mod survey;
 #[cfg(not(feature = "sim"))]
@@ -21,6 +23,7 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use crate::monitoring::words::millis;
 use crate::request::node::Node;
+pub(crate) use probe::probe_links;
 pub(crate) use survey::run;
 
 /// Timeout for fetching a node's report while a caller waits for the verdict, not counting network delay.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use holdfast_machine::level;
 use holdfast_proto::{peer, v1};
 
+use super::probe::LARGE_BYTES;
 use crate::config::Config;
 use crate::monitoring::words::millis;
 use crate::request::leadership::Leader;
@@ -13,11 +14,16 @@ use crate::request::node::Node;
 
 impl Node {
     /// Answers another node's health poll with this node's report and the reports it has collected from others.
-    pub(crate) fn reports_for_peer(&self) -> peer::ReportResponse {
+    pub(crate) fn reports_for_peer(&self, request: peer::ReportRequest) -> peer::ReportResponse {
+        let peer::ReportRequest { own_only, mut padding } = request;
+        if !padding.is_empty() {
+            padding.truncate(LARGE_BYTES);
+            return peer::ReportResponse { padding, ..Default::default() };
+        }
         let own = self.report();
         let others = self.reports.all(&self.peers.roster().distances).into_values();
-        let others = others.filter(|other| other.node_id != own.node_id).collect();
-        peer::ReportResponse { own: Some(own), others }
+        let others = others.filter(|other| !own_only && other.node_id != own.node_id).collect();
+        peer::ReportResponse { own: Some(own), others, padding }
     }
 
     pub(super) fn report(&self) -> v1::NodeReport {
@@ -55,13 +61,14 @@ impl Node {
 
     fn link(&self, node_id: u64) -> Option<v1::Link> {
         let link = self.peers.roster().distances.link(node_id)?;
+        let (since, last_error) = link.failure().unwrap_or((link.since, &link.last_error));
         Some(v1::Link {
             node_id,
             round_trip_us: link.round_trip().map(micros),
             round_trip_min_us: link.round_trip_min().map(micros),
-            failing: link.failed_at.is_some(),
-            since_ms: millis(link.since.elapsed()),
-            last_error: link.last_error,
+            failing: link.failure().is_some(),
+            since_ms: millis(since.elapsed()),
+            last_error: last_error.to_owned(),
         })
     }
 }

@@ -1,4 +1,6 @@
-//! Lets a connected majority replace a leader that it cannot follow.
+//! Notices that this leader cannot commit, tells its followers, and lets a connected majority replace it.
+//!
+//! Each append says whether the leader lacks a quorum, so that its remaining followers send their clients elsewhere.
 //!
 //! A voter refuses all candidates while it hears a leader, even one that has lost its quorum (openraft's issue 2080).
 //! Such a leader therefore *releases* each follower that reports working links to a majority: it sends that follower no
@@ -7,6 +9,7 @@
 //! Invariants:
 //! - Slow disks alone release nobody. A node whose log hangs answers no appends, but still answers the health survey.
 //!   It would not help another leader either, so it counts for no majority.
+//! - A link that loses large packets counts as cut only while entries are stuck on it.
 //! - Only liveness depends on this module. To Raft, a release is a loss of messages.
 
 use std::collections::BTreeSet;
@@ -21,12 +24,17 @@ use openraft::async_runtime::WatchReceiver as _;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How often a leader counts its followers.
+/// How often a leader counts its followers. Without a quorum it counts more often, to end an outage promptly.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(50);
 /// A nearby node counts as cut off if it has not answered the survey for this long: two of the survey's periods.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
+/// A member that answers only the survey still counts for commits for this long, because its disk may just be slow.
+const STALLED_MAX: Duration = Duration::from_secs(10);
+/// How many heartbeats tell a follower of the lost quorum before it is released. It may never hear another leader.
+const NOTICE_HEARTBEATS: u32 = 2;
 
-/// Releases followers while this node leads without a quorum. Runs until the node stops.
+/// Checks the quorum whenever this node leads. Runs until the node stops.
 pub(crate) async fn check_quorum(node: Arc<Node>) {
     #[cfg(feature = "sim")]
     if plant::is(Plant::FollowersKept) {
@@ -38,59 +46,94 @@ pub(crate) async fn check_quorum(node: Arc<Node>) {
         let metrics = node.raft.server_metrics().borrow_watched().clone();
         if metrics.state.is_leader() {
             let voters = metrics.membership_config.membership().get_joint_config();
-            look(&node, metrics.vote.leader_id.term, voters);
-            runtime::next_period(LOOK_EVERY).await;
+            let can_commit = look(&node, metrics.vote.leader_id.term, voters);
+            runtime::next_period(if can_commit { LOOK_EVERY } else { LOOK_AGAIN_EVERY }).await;
         } else if changes.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) {
+/// Counts the followers once, and returns whether this leader can commit.
+fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) -> bool {
+    note_progress(node, term);
     let (roster, view) = (node.peers.roster(), View::of(node, term, voters));
-    let released = view.released(|| node.reports.all(&roster.distances).into_values().collect());
+    let mut released =
+        view.released(|| node.reports.all(&roster.distances).into_values().collect());
+    released.remove(&roster.own().node_id);
+    let can_commit = view.can_commit() && released.is_empty();
+    roster.quorum_loss.note(term, !can_commit);
+    if roster.quorum_loss.duration(term) < Some(node.pace.heartbeat() * NOTICE_HEARTBEATS) {
+        released.clear();
+    }
     for id in roster.followed.set_released(term, &released) {
         tracing::warn!(
             term,
             "this leader reaches no majority, but n{id} does; pausing its heartbeats so that it can vote"
         );
     }
+    can_commit
 }
 
-/// How the members answer the leader of `term`. A member that is in neither set is cut off or down.
+fn note_progress(node: &Node, term: u64) {
+    let metrics = node.raft.data_metrics().borrow_watched().clone();
+    let (roster, last) = (node.peers.roster(), metrics.last_log.map(|last| last.index));
+    for (id, matched) in metrics.replication.into_iter().flatten() {
+        if id != roster.own().node_id {
+            roster.followed.stored(id, term, matched.map(|matched| matched.index), last);
+        }
+    }
+}
+
+/// How the members answer the leader of `term`. A member that is in no set is cut off or down.
+#[derive(Default)]
 struct View<'a> {
     term: u64,
     /// One set of voters, or two during a change.
     voters: &'a [BTreeSet<u64>],
-    /// The leader, the members that answer its appends, and the released members that it still reaches.
+    /// The leader, the members that answer its appends or are starved, and the released members that it still reaches.
     following: BTreeSet<u64>,
     /// The members that answer only the survey.
     stalled: BTreeSet<u64>,
+    /// The members that are not in `following`, but have not been silent for long enough to give up on them.
+    awaited: BTreeSet<u64>,
+    /// The members of `following` whose entries are stuck on a link that loses large packets.
+    starved: BTreeSet<u64>,
 }
 
 impl<'a> View<'a> {
     fn of(node: &Node, term: u64, voters: &'a [BTreeSet<u64>]) -> View<'a> {
         let roster = node.peers.roster();
-        let (mut following, mut stalled) =
-            (BTreeSet::from([roster.own().node_id]), BTreeSet::new());
+        let election_max = Duration::from_millis(node.config.election_max_ms);
+        let mut view =
+            View { term, voters, following: [roster.own().node_id].into(), ..View::default() };
         for id in roster.others() {
             let is_reached = roster.distances.has_answered_within(id, CUT_OFF_AFTER);
-            let follows = roster.followed.contact(id, term).is_none_or(|contact| {
-                contact.heard.elapsed() <= node.silent_after(id)
-                    || (contact.is_released && is_reached)
-            });
-            if follows {
-                following.insert(id);
-            } else if is_reached {
-                stalled.insert(id);
+            let contact = roster.followed.contact(id, term);
+            let silence = contact.as_ref().map_or(Duration::ZERO, |it| it.heard.elapsed());
+            let is_released = contact.is_some_and(|it| it.is_released);
+            if roster.distances.is_narrow(id) && roster.followed.is_stuck(id, term) {
+                view.following.insert(id);
+                view.starved.insert(id);
+            } else if silence <= node.silent_after(id) || (is_released && is_reached) {
+                view.following.insert(id);
+            } else {
+                view.stalled.extend(is_reached.then_some(id));
+                let is_awaited = silence <= election_max || (is_reached && silence <= STALLED_MAX);
+                view.awaited.extend(is_awaited.then_some(id));
             }
         }
-        View { term, voters, following, stalled }
+        view
+    }
+
+    /// Whether a quorum stores this leader's entries, or may be about to.
+    fn can_commit(&self) -> bool {
+        self.is_quorum(&(&(&self.following - &self.starved) | &self.awaited))
     }
 
     /// The followers to release. Asks for the members' reports only if the leader has no quorum.
     fn released(&self, reports: impl FnOnce() -> Vec<v1::NodeReport>) -> BTreeSet<u64> {
-        if self.is_quorum(&self.following) {
+        if self.is_quorum(&(&self.following - &self.starved)) {
             return BTreeSet::new();
         }
         reports().iter().filter(|report| self.holds_back(report)).map(|it| it.node_id).collect()
@@ -130,7 +173,7 @@ mod tests {
     }
 
     fn followed_by_n2(voters: &[BTreeSet<u64>]) -> View<'_> {
-        View { term: TERM, voters, following: [1, 2].into(), stalled: [].into() }
+        View { term: TERM, voters, following: [1, 2].into(), ..View::default() }
     }
 
     // guarantee: connected-majority-serves
@@ -158,5 +201,17 @@ mod tests {
         let voters = [(1..=3).collect(), (1..=4).collect()];
         assert!(releases(&followed_by_n2(&voters), TERM, &[3, 4]));
         assert!(!releases(&followed_by_n2(&voters), TERM, &[1]));
+    }
+
+    #[test]
+    fn a_slow_member_counts_for_commits_and_a_starved_one_does_not() {
+        let voters = [(1..=5).collect()];
+        assert!(!followed_by_n2(&voters).can_commit());
+        assert!(View { awaited: [3].into(), ..followed_by_n2(&voters) }.can_commit());
+        let starved =
+            |starved| View { following: (1..=5).collect(), starved, ..followed_by_n2(&voters) };
+        let outcome = |view| (releases(&view, TERM, &[3, 4]), view.can_commit());
+        assert_eq!(outcome(starved([2, 3].into())), (false, true));
+        assert_eq!(outcome(starved([2, 3, 4].into())), (true, false));
     }
 }

@@ -21,11 +21,11 @@ use super::object::ObjectName;
 use super::query::Query;
 use super::shared::Shared;
 use crate::grpc::access::guard::Check;
-use crate::grpc::services::watch::OUT_OF_TOUCH_MAX;
 use crate::monitoring::words::millis;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime::{self, Instant};
+use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// Maximum wait of one request. Proxies end idle requests much sooner.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -35,8 +35,6 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const WAITING_MAX: usize = 4096;
 /// One request may wait for each this many bytes of the memory limit. With its connection, it takes about a quarter.
 const MEMORY_BYTES_EACH: u64 = 128 << 10;
-/// How often a waiting request checks that its node is in contact with a leader.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Limits how many requests wait for a change or a lock at once.
 pub(super) struct Waiting {
@@ -169,14 +167,14 @@ impl Subject<'_> {
         let mut last = None;
         loop {
             let left = end.saturating_duration_since(runtime::now());
-            let step = watch.next(left.min(CHECK_EVERY)).await;
+            let step = watch.next(left.min(STALE_CHECK_EVERY)).await;
             *cursor = watch.cursor();
             let run = match step {
                 Step::Changes(run) => run,
-                Step::Idle if left <= CHECK_EVERY => return Ok(false),
-                Step::Idle if node.is_in_touch(OUT_OF_TOUCH_MAX) => continue,
+                Step::Idle if left <= STALE_CHECK_EVERY => return Ok(false),
+                Step::Idle if !node.is_stale() => continue,
                 Step::Idle => {
-                    let cause = "this node has lost contact with the leader".to_owned();
+                    let cause = "this node has lost contact with the leader, or lags".to_owned();
                     return Err(Error::unavailable(
                         ("no-quorum", "NO_LEADER"),
                         cause,

@@ -1,0 +1,105 @@
+//! Finds *narrow* links, which lose only large packets, as with a wrong MTU.
+//!
+//! Heartbeats pass such a link, and entries do not. A probe sends a large call, and then several small calls on a
+//! second connection. The link is narrow if all small calls overtake the large one. A link is probed at first contact,
+//! after a failed call, while replication on it is stuck, and while it is narrow. So a healthy cluster sends no probes.
+//!
+//! Invariants:
+//! - The answer to a probe waits for no disk, so a slow disk never looks like a narrow link.
+//! - A probe has its own connections, because a lost packet blocks everything behind it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+#[cfg(feature = "sim")]
+use holdfast_machine::plant::{self, Plant};
+
+use crate::raft::network::{Link, Peers};
+use crate::raft::roster::distances::{DIAL_TRIPS, Width};
+use crate::request::node::Node;
+use crate::runtime;
+
+/// The size of the large call and of its answer. It fills a packet even with jumbo frames.
+pub(super) const LARGE_BYTES: usize = 16 << 10;
+/// How often a node checks whether a link needs a probe.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The number of small calls, and the pause before each. In that time, TCP resends a lost packet three times.
+const SMALL_CALLS: u32 = 4;
+const SMALL_PAUSE: Duration = Duration::from_millis(400);
+/// Timeout for a small call to a nearby node. A longer delay could also explain why the large call is late.
+const SMALL_MAX: Duration = Duration::from_millis(500);
+/// A member is probed only if it has answered the survey within this time. A blocked connection is replaced sooner.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Probes the links to the other members as needed, until the node stops. One probe does not delay another.
+pub(crate) async fn probe_links(node: Arc<Node>) {
+    let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        let due = node.peers.roster().others().into_iter().filter(|id| is_due(&node, *id));
+        probes.extend(due.filter(|id| probed.insert(*id)).map(|id| probe(&node.peers, id)));
+        let collect = async {
+            while let Some(id) = probes.next().await {
+                probed.remove(&id);
+            }
+            std::future::pending::<()>().await;
+        };
+        runtime::select! {
+            () = collect => {}
+            () = runtime::next_period(LOOK_EVERY) => {}
+        }
+    }
+}
+
+fn is_due(node: &Node, id: u64) -> bool {
+    let (roster, term) = (node.peers.roster(), node.lead.borrow().term);
+    roster.distances.has_answered_within(id, ANSWERED_WITHIN)
+        && (!roster.distances.is_wide(id) || roster.followed.is_stuck(id, term))
+}
+
+async fn probe(peers: &Peers, id: u64) -> u64 {
+    peers.roster().distances.probed(id, measure(peers, id).await);
+    id
+}
+
+async fn measure(peers: &Peers, id: u64) -> Width {
+    #[cfg(feature = "sim")]
+    if plant::is(Plant::LinksNotProbed) {
+        return Width::Wide;
+    }
+    let (large, small, since) = (peers.link(id), peers.link(id), runtime::now());
+    if !small_call_passes(peers, id, &large).await {
+        return Width::Unknown;
+    }
+    let answered = async {
+        let sent = runtime::now();
+        if large.echoes(LARGE_BYTES).await {
+            return Width::Wide;
+        }
+        // A late error is the keep-alive timeout of a blocked connection, so the small calls decide.
+        if sent.elapsed() >= SMALL_PAUSE * SMALL_CALLS {
+            std::future::pending::<()>().await;
+        }
+        Width::Unknown
+    };
+    let overtaken = async {
+        for _ in 0..SMALL_CALLS {
+            runtime::sleep(SMALL_PAUSE).await;
+            if !small_call_passes(peers, id, &small).await {
+                return Width::Unknown;
+            }
+        }
+        Width::Narrow { since }
+    };
+    runtime::select! {
+        width = answered => width,
+        width = overtaken => width,
+    }
+}
+
+async fn small_call_passes(peers: &Peers, id: u64, link: &Link) -> bool {
+    let deadline = peers.roster().distances.deadline(id, SMALL_MAX, DIAL_TRIPS + 1);
+    runtime::until(deadline, link.echoes(1)).await == Some(true)
+}
