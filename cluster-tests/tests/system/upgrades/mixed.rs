@@ -1,6 +1,8 @@
 //! What operators do to a cluster that is only partly upgraded.
 // guarantee: safe-restore, old-data-opens
 
+use std::path::PathBuf;
+
 use anyhow::ensure;
 use holdfast_client::LockOptions;
 use holdfast_cluster_tests::{
@@ -88,6 +90,18 @@ async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_cluster_with_nodes_of_82599bf_loses_no_write() -> anyhow::Result<()> {
     let Some(old) = released("82599bf")? else { return Ok(()) };
+    loses_no_write(old, "0.5.0").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "the rolling upgrade covers this release in less time, so scripts/dev/full-size runs it"]
+async fn a_secured_cluster_with_nodes_of_90149e7_loses_no_write() -> anyhow::Result<()> {
+    let Some(old) = released("90149e7")? else { return Ok(()) };
+    loses_no_write(old, "0.7.0").await
+}
+
+/// Mixes this program into a cluster that `old` has formed.
+pub(super) async fn loses_no_write(old: PathBuf, version: &str) -> anyhow::Result<()> {
     let options = Options { program: Some(old.clone()), secured: true, ..Options::electing() };
     let cluster = Cluster::start(3, options).await?;
     let writers = Writers::start(&[cluster.client()], scale(8, 2)).await?;
@@ -128,6 +142,9 @@ async fn a_secured_cluster_with_nodes_of_82599bf_loses_no_write() -> anyhow::Res
     writers.go_on(scale(500, 5)).await?;
     let (written, _) = writers.end().await?;
     let faults = format!("{} kills of the leader, 2 joins and 2 removals", 4 * rounds);
-    report("mixed with 0.5.0", format!("{written} writes, 0 failed, through {faults}"));
+    report(
+        &format!("mixed with {version}"),
+        format!("{written} writes, 0 failed, through {faults}"),
+    );
     cluster.finish().await
 }

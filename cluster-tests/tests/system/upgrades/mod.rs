@@ -4,4 +4,5 @@
 mod migration;
 mod mixed;
 mod old_data;
+mod processors;
 mod rolling;

@@ -93,6 +93,12 @@ async fn a_directory_of_5628c74_opens_whole_and_can_go_back() -> anyhow::Result<
     opens_whole_and_can_go_back("5628c74").await
 }
 
+// guarantee: old-data-opens
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_90149e7_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("90149e7").await
+}
+
 async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
     let Some(old) = released(release)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -157,7 +163,7 @@ pub(super) fn tar(args: &[&str]) -> anyhow::Result<()> {
 /// A single node that runs on a given data directory.
 pub(super) struct Node {
     pub(super) process: NodeProcess,
-    endpoint: String,
+    pub(super) endpoint: String,
     _ports: Vec<ports::Port>,
 }
 

@@ -132,6 +132,12 @@ fn nodes_of_5628c74_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("5628c74", async |site, old| replace(site, 3, old).await)
 }
 
+// guarantee: old-data-opens
+#[test]
+fn nodes_of_90149e7_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("90149e7", async |site, old| replace(site, 3, old).await)
+}
+
 fn replaced_with_a_step_back(
     release: &str,
     go_back: impl AsyncFn(&Site, &Path) -> anyhow::Result<()> + Send + Sync,

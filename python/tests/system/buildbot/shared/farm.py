@@ -26,7 +26,13 @@ from tests.support.scale import HANG, is_timed, scale
 LEASE = 3.0 if is_timed() else 4.0
 GRACE = scale(10.0, 4.0)
 SUCCESS, RETRY, CANCELLED = 0, 5, 6
-RELEASES = {"0.3.0": "aafc3712", "0.4.0": "170ce3fa", "0.5.0": "82599bf3", "0.6.0": "5628c749"}
+RELEASES = {
+    "0.3.0": "aafc3712",
+    "0.4.0": "170ce3fa",
+    "0.5.0": "82599bf3",
+    "0.6.0": "5628c749",
+    "0.7.0": "90149e74",
+}
 
 WORKER = """
 import sys
