@@ -19,9 +19,10 @@ quick=(--no-default-features)
 optimised=(--config profile.dev.package.holdfast-node.opt-level=2)
 system=(--features holdfast-cluster-tests/system "${optimised[@]}")
 
-# The unit tests of the node compile four times as fast without optimisation, so they have a separate call of cargo.
-# holdfast-sim has no unit tests, and would build the node's library.
-library_tests=(--lib --exclude holdfast-sim "${quick[@]}")
+# The unit tests of the node and the machine compile several times as fast without optimisation, so they have a separate
+# call of cargo. The excluded crates have no unit tests.
+library_tests=(--lib --exclude holdfast-sim --exclude holdfast-cluster-tests "${quick[@]}")
+library_tests+=(--config profile.dev.package.holdfast-machine.opt-level=0)
 other_tests=(--bin holdfast --test it "${system[@]}")
 
 build_programs() { cargo build --locked --profile "$profile" --workspace --bins "${system[@]}" "$@"; }
