@@ -34,6 +34,13 @@ RELEASES = {
     "0.7.0": "90149e74",
 }
 
+POOL = "BuildmasterConfig['db']['engine_kwargs'] = {'pool_size': 15, 'max_overflow': 0}\n"
+"""Keeps all of a master's 15 connections open. By default, ten of them close after each use.
+
+Their server processes would take up to half of a test's CPU time. Timed runs keep the default, and
+so do masters whose connections a test breaks with a proxy.
+"""
+
 WORKER = """
 import sys
 from buildbot_worker.bot import Worker
@@ -88,8 +95,9 @@ class Host(Master):
             "plugin": farm.plugin,
             **self.options,
         }
+        pool = "" if is_timed() or self.proxy else POOL
         self.configure(
-            f"BuildmasterConfig = configuration(basedir, **{settings!r})\n",
+            f"BuildmasterConfig = configuration(basedir, **{settings!r})\n{pool}",
             base=f"from {farm.PARTS} import configuration\n",
         )
 
