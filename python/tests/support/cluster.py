@@ -285,7 +285,7 @@ def wait_until(
         waited = time.monotonic() - began
         assert waited < seconds, f"not within {seconds} s: {what() if callable(what) else what}"
         # A long wait polls less often, to leave the CPU to other tests.
-        time.sleep(0.01 if is_timed() else min(0.005 + waited / 10, 0.25))
+        time.sleep(0.01 if is_timed() else min(0.005 + waited / 10, 0.1))
 
 
 def wait_until_disconnected(client: Client) -> None:
