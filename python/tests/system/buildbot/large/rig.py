@@ -28,12 +28,18 @@ from buildbot_worker.bot import Worker
 from twisted.internet import reactor
 count, port, directory = sys.argv[1:]
 os.chdir(directory)
-for name in (f"w{nth}" for nth in range(int(count))):
+for nth in range(int(count)):
+    name = f"w{nth}"
     os.makedirs(home := f"{directory}/workers/{name}")
-    Worker("127.0.0.1", int(port), name, "secret", home, 600, maxdelay=2).startService()
+    worker = Worker("127.0.0.1", int(port), name, "secret", home, 600, maxdelay=2)
+    reactor.callLater(nth / 10, worker.startService)
 reactor.run()
 """
-"""Stock workers, each with its own connection, in one process."""
+"""Stock workers, each with its own connection, in one process.
+
+They start in turn, because stock's port has a backlog of 50, and a login beyond it hangs. After a
+failover, they all return at once.
+"""
 RESULTS = ("built", *parts.REPORTERS)
 
 
