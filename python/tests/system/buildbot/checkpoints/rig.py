@@ -20,7 +20,7 @@ from tests.support.ports import reserved
 from tests.support.scale import HANG
 
 from ..haproxy import HAProxy
-from ..shared.farm import WORKER
+from ..shared.farm import WORKER, unpack_release
 from . import parts
 
 SHIPPED = (ROOT / "docs/deploy/haproxy-separate.cfg").read_text()
@@ -62,6 +62,16 @@ class Host(Master):
         arguments = (self.ports, str(self.rig.repository.path), plugin)
         text = f"c = BuildmasterConfig = configuration(basedir, *{arguments!r})\n"
         self.configure(more, f"from {parts.__name__} import *\n{text}")
+        return self
+
+    def start_released(self, version):
+        """Starts with the plugin of a release, which it keeps until the next ``set``."""
+        if not (folder := self.rig.path / version).exists():
+            unpack_release(version, folder)
+        path = self.path / "master.cfg"
+        path.write_text(f"import sys; sys.path.insert(0, '../{version}')\n{path.read_text()}")
+        self.start().wait_running()
+        assert self.ask("import holdfast; return holdfast.__version__") == version
         return self
 
     @property

@@ -21,7 +21,6 @@ from holdfast.buildbot import Holdfast
 from tests.support.buildbot.cut import CUT
 from tests.support.cluster import NO_ELECTIONS, run_cluster, run_holdfast
 
-from ..shared.farm import unpack_release
 from .rig import SHIPPED, Rig
 
 DUTIES = "master.service_manager.namedServices['Holdfast'].layout._duties"
@@ -415,15 +414,11 @@ def test_from_stock_and_back_without_the_cluster(new_rig):
 
 
 @pytest.mark.full
-def test_from_the_separate_layout_of_the_last_release(new_rig, tmp_path):
+def test_from_the_separate_layout_of_release_0_6(new_rig):
     rig, a, b = new_rig()
-    unpack_release("0.6.0", tmp_path / "released")
     del rig.settings["preferred"]
     for host in (a, b):
-        path = host.set(standby=False).path / "master.cfg"
-        path.write_text(f"import sys; sys.path.insert(0, '../released')\n{path.read_text()}")
-        assert host.start().wait_running().push("merge", host.name) == 200
-        assert "released" in host.ask("import holdfast; return holdfast.__file__")
+        assert host.set(standby=False).start_released("0.6.0").push("merge", host.name) == 200
     rig.wait(lambda: a.sql("select 1 from object_state where name = 'lastRev'"), "a poll")
     a.stop()
     a.set().run_as("active")

@@ -159,3 +159,16 @@ FAULTS = [
 def test_fault_strikes_work_of_every_kind(rig, fault):
     pair = rig.pair()
     fault(rig, Work(rig, *pair), *pair)
+
+
+@pytest.mark.full
+def test_work_passes_to_and_from_a_master_of_release_0_7(rig):
+    new, old = rig.pair()
+    old.stop()
+    old.start_released("0.7.0").wait_role("standby")
+    for active, standby in ((new, old), (old, new)):
+        work = Work(rig, active, standby)
+        active.kill()
+        wait_for_retries(rig, work, standby)
+        work.finish(standby)
+        active.set().run_as("standby")

@@ -230,7 +230,8 @@ def test_makefile(new_rig):
 
 
 @pytest.mark.full
-def test_supervisor_of_release_0_6(new_rig):
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+def test_supervisor_of_a_release(new_rig, release):
     def deploy(code):
         (rig.directory / "own.py").write_text(code)
         said = rig.run("restart", code=int(code == BROKEN))
@@ -240,13 +241,13 @@ def test_supervisor_of_release_0_6(new_rig):
 
     with new_rig(config=CONFIG) as rig:
         (rig.directory / "own.py").write_text(FIRST)
-        released = rig.use_release("0.6.0")
+        released = rig.use_release(release)
         rig.run("start")
         shutil.rmtree(released)
         assert "already running" in rig.run("start", code=9)
-        deploy_twice_in_a_build(rig, "under the supervisor of 0.6.0", deploy)
+        deploy_twice_in_a_build(rig, f"under the supervisor of {release}", deploy)
         rig.run("stop"), rig.run("start")
-        rig.use_release("0.6.0")
+        rig.use_release(release)
         assert "already running" in rig.run("start", code=9)
 
 
