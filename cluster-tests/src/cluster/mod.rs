@@ -182,6 +182,14 @@ impl Cluster {
     /// # Errors
     /// If a node exits unexpectedly, or the wait takes longer than [`HANG`].
     pub async fn settled(&self) -> anyhow::Result<()> {
+        self.settled_within(HANG).await
+    }
+
+    /// Like [`Cluster::settled`], but gives each node this long to catch up.
+    ///
+    /// # Errors
+    /// The same errors as [`Cluster::settled`].
+    pub async fn settled_within(&self, within: Duration) -> anyhow::Result<()> {
         let size = self.size();
         self.wait("all nodes vote and agree on a leader", || async {
             let leader = self.leader_now().await?;
@@ -190,7 +198,7 @@ impl Cluster {
             (voters == size).then_some(())
         })
         .await?;
-        self.written_everywhere().await
+        self.written_within(within).await
     }
 
     /// Kills all nodes except node `index`, and returns the killed nodes. The leader is killed last, so that the
@@ -211,13 +219,17 @@ impl Cluster {
     /// # Errors
     /// The same errors as [`Cluster::settled`].
     pub async fn written_everywhere(&self) -> anyhow::Result<()> {
+        self.written_within(HANG).await
+    }
+
+    async fn written_within(&self, within: Duration) -> anyhow::Result<()> {
         let client = self.client_with(|config| config.namespace = "harness".to_owned());
         let state = client.state();
         let object = state.get_object_id("harness", "probe").await.context("a first write")?;
         let value = rand::random::<u64>().to_string();
         let revision = state.set(object, "ready", value).await.context("a write")?.mod_revision;
         for index in self.running() {
-            self.wait(&format!("n{} applies a write", index + 1), || async {
+            self.wait_within(&format!("n{} applies a write", index + 1), within, || async {
                 let status = self.status(index).await.ok()?;
                 (status.header.revision >= revision).then_some(())
             })
@@ -427,9 +439,18 @@ impl Cluster {
     pub async fn wait<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
+        condition: impl FnMut() -> F,
+    ) -> anyhow::Result<T> {
+        self.wait_within(what, HANG, condition).await
+    }
+
+    async fn wait_within<T, F: Future<Output = Option<T>>>(
+        &self,
+        what: &str,
+        within: Duration,
         mut condition: impl FnMut() -> F,
     ) -> anyhow::Result<T> {
-        wait_for(what, HANG, || {
+        wait_for(what, within, || {
             let checked = self.check();
             let looked = condition();
             async {

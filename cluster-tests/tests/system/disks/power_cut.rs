@@ -17,7 +17,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
 use holdfast_client::persistence::{ClusterStore, Id, Object, Store as _};
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, HANG, Options, report, scale, skip, wait_for};
+use holdfast_cluster_tests::{Cluster, HANG, Options, noise, report, scale, skip, wait_for};
 use tokio::sync::watch;
 
 const NODES: usize = 3;
@@ -225,7 +225,9 @@ impl Bed {
         for index in 0..NODES {
             self.cluster.start_node(index)?;
         }
-        self.cluster.settled().await.context("the cluster does not come back")?;
+        // A node that lagged at the cut needs a snapshot.
+        let within = scale(LARGE_SNAPSHOT_MAX, HANG);
+        self.cluster.settled_within(within).await.context("the cluster does not come back")?;
         totals.checked += self.compare().await?;
         totals.objects += self.compare_objects().await?;
         println!("cut {}: {acks} acknowledgements, all of them there", cut + 1);
@@ -471,12 +473,8 @@ fn value_of(number: u64) -> Vec<u8> {
         90..98 => 64_000 + random.next() % 200_000,
         _ => (256 << 10) + random.next() % (768 << 10) + 1,
     };
-    let mut value = number.to_be_bytes().to_vec();
-    let length = usize::try_from(length).expect("at most 1 MiB");
-    while value.len() < length {
-        value.extend(random.next().to_be_bytes());
-    }
-    value.truncate(length);
+    let mut value = noise(number, usize::try_from(length).expect("at most 1 MiB"));
+    value[..8].copy_from_slice(&number.to_be_bytes());
     value
 }
 
