@@ -52,7 +52,7 @@ impl Target {
         output: Output,
     ) -> Outcome<Target> {
         if let Some(Scratch { places, .. }) = scratch {
-            up(places, &UpArgs::temporary(args.nodes), output).await?;
+            up(places, &UpArgs::temporary(args.nodes, None), output).await?;
             return Ok(Target {
                 endpoints: LocalCluster::require(places)?.endpoints(),
                 nodes: args.nodes.into(),

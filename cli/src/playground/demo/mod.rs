@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 
 use super::local::down::tear_down;
 use super::local::failover::scene::fail_over;
-use super::local::nodes::start_one;
-use super::local::patience::PATIENCE;
+use super::local::nodes::start_within;
 use super::local::ready::{not_back, until_healthy};
 use super::local::up::{UpArgs, up};
 use crate::cluster::Probe;
@@ -33,6 +32,9 @@ pub(crate) struct DemoArgs {
     /// How long a master's lease lasts without a renewal
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub(crate) ttl: Duration,
+    /// How long to wait for the cluster to be ready
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
 }
 
 /// The demo's output: text lines as it runs, or one JSON object at the end.
@@ -75,7 +77,7 @@ async fn acts(args: &DemoArgs, places: &Places, output: Output) -> Outcome<Exit>
     let begin = Instant::now();
     let mut story = Story { output, acts: Vec::new() };
     story.say("A temporary cluster of real processes on this machine:\n");
-    let report = up(places, &UpArgs::temporary(args.nodes), output).await?;
+    let report = up(places, &UpArgs::temporary(args.nodes, Some(args.timeout)), output).await?;
     let ready_ms = millis(report.took);
     story.act(&report.head(), json!({ "act": "up", "nodes": args.nodes, "ready_ms": ready_ms }));
     let endpoints = LocalCluster::require(places)?.endpoints();
@@ -88,8 +90,8 @@ async fn acts(args: &DemoArgs, places: &Places, output: Output) -> Outcome<Exit>
     let killed = leader_kill::run(places, &endpoints).await?;
     story.act(&format!("  {}", killed.sentence()), killed.json());
     let restart = Instant::now();
-    start_one(places, killed.node, output).await?;
-    let healthy = until_healthy(&Probe::new(&endpoints), PATIENCE, |_| true).await;
+    start_within(places, killed.node, Some(args.timeout), output).await?;
+    let healthy = until_healthy(&Probe::new(&endpoints), args.timeout, |_| true).await;
     healthy.map_err(|last| last.failure().unwrap_or_else(|| not_back(&last)))?;
     let name = node_name(killed.node);
     story.say(&format!("  {name} is started again, and back after {}.", human(restart.elapsed())));

@@ -22,7 +22,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     let waiting = Progress::start(output, format!("waiting for {} to vote", node_name(id)));
     let deadline = begin + timeout;
     let probe = Probe::eager(&cluster.endpoints());
-    let mut startup = Startup { probe, started: &mut started, deadline };
+    let mut startup = Startup { probe, started: &mut started, deadline, is_fixed: false };
     let joined = async {
         startup.until_votes(id).await?;
         let revision = ready::write(&cluster.endpoints(), deadline).await?;

@@ -1,7 +1,7 @@
 //! Finds, starts, stops and retires single nodes.
 
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::control::{Ended, Process, stop_all};
 use super::network;
@@ -54,11 +54,23 @@ pub(super) async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
 
 /// Starts a stopped node and waits until it answers. The node may have its data already, or may still need to join.
 pub(crate) async fn start_one(places: &Places, id: u64, output: Output) -> Outcome<LocalNode> {
+    start_within(places, id, None, output).await
+}
+
+/// Like [`start_one`]. `timeout` is the command's `--timeout`, if that applies to this wait.
+pub(crate) async fn start_within(
+    places: &Places,
+    id: u64,
+    timeout: Option<Duration>,
+    output: Output,
+) -> Outcome<LocalNode> {
     let (node, mut started) = launch(places, id).await?;
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
     let probe = Probe::eager(std::slice::from_ref(&node.endpoint));
-    let deadline = Instant::now() + PATIENCE;
-    Startup { probe, started: &mut started, deadline }.until_answers(id).await?;
+    let deadline = Instant::now() + timeout.unwrap_or(PATIENCE);
+    Startup { probe, started: &mut started, deadline, is_fixed: timeout.is_none() }
+        .until_answers(id)
+        .await?;
     Ok(node)
 }
 

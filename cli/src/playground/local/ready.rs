@@ -22,6 +22,8 @@ pub(crate) struct Startup<'a> {
     pub(crate) probe: Probe,
     pub(crate) started: &'a mut Vec<Started>,
     pub(crate) deadline: Instant,
+    /// Whether the command has no `--timeout` that moves the deadline.
+    pub(crate) is_fixed: bool,
 }
 
 impl Startup<'_> {
@@ -80,11 +82,19 @@ impl Startup<'_> {
                 Err(missing) => missing,
             };
             if Instant::now() >= self.deadline {
-                return Err(Failure::new(Code::NotReady, "the local cluster is not ready in time")
-                    .cause(missing)
-                    .help("look at holdfast logs, or wait longer with --timeout 2m"));
+                return Err(self.too_late(missing));
             }
         }
+    }
+
+    /// Quotes the logs, because a failed start may be undone, and `holdfast logs` then shows nothing of it.
+    fn too_late(&self, missing: String) -> Failure {
+        let failure = Failure::new(Code::NotReady, "the local cluster is not ready in time");
+        let failure = failure.cause(missing).help(match self.is_fixed {
+            true => "check whether the machine is very busy, or its disk is slow",
+            false => "wait longer, for example with --timeout 5m",
+        });
+        self.started.iter().map(Started::describe_log).fold(failure, Failure::and_cause)
     }
 }
 

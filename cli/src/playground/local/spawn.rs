@@ -101,6 +101,14 @@ impl Started {
         })
     }
 
+    /// Says what the process has logged last.
+    pub(crate) fn describe_log(&self) -> String {
+        match self.last_words().lines().last() {
+            Some(line) => format!("{} has logged: {line}", self.name),
+            None => format!("{} has logged nothing", self.name),
+        }
+    }
+
     /// Kills the process and waits for it. Used when a start is aborted.
     pub(crate) fn kill(mut self) {
         // An error means that the process has already exited.

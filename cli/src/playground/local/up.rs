@@ -53,11 +53,14 @@ pub(crate) struct UpArgs {
     /// How long to wait for the cluster to be ready
     #[arg(long, default_value = "30s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
+    #[arg(skip)]
+    is_timeout_fixed: bool,
 }
 
 impl UpArgs {
-    /// The flags for a cluster that is deleted after use: free ports and no proxy.
-    pub(crate) fn temporary(nodes: u8) -> UpArgs {
+    /// The flags for a cluster that is deleted after use: free ports and no proxy. `timeout` is the
+    /// command's `--timeout`, if it has that flag.
+    pub(crate) fn temporary(nodes: u8, timeout: Option<Duration>) -> UpArgs {
         UpArgs {
             nodes: Some(nodes),
             masters: 0,
@@ -65,7 +68,8 @@ impl UpArgs {
             base_port: Some(0),
             data_dir: None,
             direct: true,
-            timeout: PATIENCE,
+            timeout: timeout.unwrap_or(PATIENCE),
+            is_timeout_fixed: timeout.is_none(),
         }
     }
 
@@ -85,7 +89,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     let mut launch = Launch::prepare(places, args).await?;
     let waiting = Progress::start(output, format!("waiting for {}", launch.describe()));
     let deadline = begin + args.timeout;
-    let seen = match launch.run(places, deadline).await {
+    let seen = match launch.run(places, deadline, args.is_timeout_fixed).await {
         Ok(seen) => seen,
         Err(failure) => {
             return Err(match launch.give_up(places).await {
@@ -140,7 +144,12 @@ impl Launch {
     }
 
     /// Starts the nodes that have to join. Then waits until all nodes are voters and have applied a test write.
-    async fn run(&mut self, places: &Places, deadline: Instant) -> Outcome<Vec<NodeStatus>> {
+    async fn run(
+        &mut self,
+        places: &Places,
+        deadline: Instant,
+        is_fixed: bool,
+    ) -> Outcome<Vec<NodeStatus>> {
         let endpoints = self.cluster.endpoints();
         let probe = Probe::eager(&endpoints);
         let joining: Vec<u64> =
@@ -149,7 +158,7 @@ impl Launch {
             self.cluster.nodes.iter().filter(|n| !joining.contains(&n.id)).collect();
         let wanted: Vec<u64> = known.iter().filter(|n| !n.joined).map(|n| n.id).collect();
         let entries: Vec<String> = known.iter().map(|n| n.endpoint.clone()).collect();
-        let mut startup = Startup { probe, started: &mut self.started, deadline };
+        let mut startup = Startup { probe, started: &mut self.started, deadline, is_fixed };
         startup.until_all_vote(&wanted).await?;
         if !joining.is_empty() {
             let lock = Lock::take(places).await?;
@@ -334,7 +343,7 @@ mod tests {
     use crate::cluster::local::ProcessId;
 
     fn args() -> UpArgs {
-        UpArgs { nodes: None, base_port: None, direct: false, ..UpArgs::temporary(1) }
+        UpArgs { nodes: None, base_port: None, direct: false, ..UpArgs::temporary(1, None) }
     }
 
     fn places() -> Places {

@@ -1,4 +1,4 @@
-//! A local cluster works with its files on NFS, and in a container that forbids `pidfd_open`.
+//! A local cluster on NFS, in a container that forbids `pidfd_open`, and on a machine that is too slow.
 
 use std::fs;
 use std::path::Path;
@@ -93,5 +93,23 @@ fn down_stops_the_nodes_where_pidfd_open_is_forbidden() -> anyhow::Result<()> {
     ensure!(ended.stderr.contains("(INJECTED)"), "{ended:?}");
     let said = ended.ok()?;
     ensure!(said.starts_with("Stopped n1 "), "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_start_that_takes_too_long_quotes_the_logs() -> anyhow::Result<()> {
+    if !has_strace() {
+        return skip("strace is missing, or not allowed");
+    }
+    let user = User::new()?;
+    for verb in ["up --direct --base-port 0", "demo"] {
+        // The nodes accept no connection.
+        let line = format!(
+            "-fo/dev/null --trace=accept4 --inject=accept4:error=EAGAIN holdfast {verb} --timeout 1s"
+        );
+        let ended = Ended::of(user.command("strace").args(line.split(' ')), HANG)?;
+        ended.fails(4, &["error[not-ready]", "n1 has logged ", "--timeout"])?;
+        ensure!(!ended.stderr.contains("holdfast logs"), "{ended:?}");
+    }
     Ok(())
 }
