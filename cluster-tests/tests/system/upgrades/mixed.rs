@@ -101,7 +101,7 @@ async fn a_secured_cluster_with_nodes_of_90149e7_loses_no_write() -> anyhow::Res
 }
 
 /// Mixes this program into a cluster that `old` has formed.
-pub(super) async fn loses_no_write(old: PathBuf, version: &str) -> anyhow::Result<()> {
+async fn loses_no_write(old: PathBuf, version: &str) -> anyhow::Result<()> {
     let options = Options { program: Some(old.clone()), secured: true, ..Options::electing() };
     let cluster = Cluster::start(3, options).await?;
     let writers = Writers::start(&[cluster.client()], scale(8, 2)).await?;
