@@ -108,7 +108,7 @@ fn a_start_that_takes_too_long_quotes_the_logs() -> anyhow::Result<()> {
             "-fo/dev/null --trace=accept4 --inject=accept4:error=EAGAIN holdfast {verb} --timeout 1s"
         );
         let ended = Ended::of(user.command("strace").args(line.split(' ')), HANG)?;
-        ended.fails(4, &["error[not-ready]", "n1 has logged ", "--timeout"])?;
+        ended.fails(4, &["error[not-ready]", "n1 has logged", "--timeout"])?;
         ensure!(!ended.stderr.contains("holdfast logs"), "{ended:?}");
     }
     Ok(())
