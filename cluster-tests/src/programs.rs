@@ -14,7 +14,7 @@ use crate::skip::{record, skip};
 /// If the named program is missing, or the build fails.
 pub fn holdfast() -> anyhow::Result<PathBuf> {
     static BUILT: OnceLock<anyhow::Result<PathBuf>> = OnceLock::new();
-    for variable in ["HOLDFAST_BIN", "HOLDFAST_BINARY"] {
+    for variable in ["HOLDFAST_BINARY", "HOLDFAST_BIN"] {
         if let Some(named) = std::env::var_os(variable).filter(|named| !named.is_empty()) {
             let path = workspace().join(named);
             ensure!(path.is_file(), "{variable} names {}, which is not a file", path.display());
@@ -49,18 +49,19 @@ fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// Returns the path of the `holdfast` binary that `scripts/dev/old-binaries` provides for the release at `commit`. If the
+/// Returns the path of the `holdfast` binary that `scripts/dev/old-binaries` provides for the release `version`. If the
 /// binary is missing, this function [`skip`]s the test and returns `None`. With
 /// `HOLDFAST_RELEASES_OPTIONAL=true`, that skip is allowed in CI too.
-pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
+pub fn released(version: &str) -> anyhow::Result<Option<PathBuf>> {
     let own = std::env::current_exe()?;
     // The test executable is TARGET/PROFILE/deps/NAME.
     let target = own.ancestors().nth(3).context("the tests are not in a target directory")?;
-    let path = target.join("releases").join(commit).join("holdfast");
+    let path = target.join("releases").join(version).join("holdfast");
     if path.is_file() {
         return Ok(Some(path));
     }
-    let why = format!("the release {commit} is missing; scripts/dev/old-binaries --build makes it");
+    let why =
+        format!("the release {version} is missing; scripts/dev/old-binaries --build makes it");
     let is_optional = std::env::var("HOLDFAST_RELEASES_OPTIONAL").is_ok_and(|is| is == "true");
     let skipped = if is_optional { record(&why) } else { skip(&why) };
     skipped.map(|()| None)

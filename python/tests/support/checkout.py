@@ -1,4 +1,4 @@
-"""Locates the repository and the program under test."""
+"""Locates the repository, its releases, and the program under test."""
 
 from __future__ import annotations
 
@@ -8,6 +8,12 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
+RELEASES: dict[str, str] = dict(
+    line.split()
+    for line in (ROOT / ".config/releases.txt").read_text().splitlines()
+    if not line.startswith("#")
+)
+"""The commit of each released version, oldest first."""
 
 
 class NoProgram(Exception):

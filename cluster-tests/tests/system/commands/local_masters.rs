@@ -30,7 +30,7 @@ async fn masters_fail_over_and_come_back() -> anyhow::Result<()> {
     script(&local, "up -n 1 --base-port 0 --masters 2")?;
     local.run("up --masters 2")?.refused(9, "already-up", "")?;
     ensure!(local.ok("ps -o jsonl")?.lines().count() == 1, "only the node");
-    if let Some(old) = released("90149e7")? {
+    if let Some(old) = released("0.7.0")? {
         Ended::of(local.command(old).arg("ps"), HANG)?.ok()?;
     }
     jobs(&local, "master-a", 0).await?;

@@ -196,8 +196,8 @@ async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration>
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
-async fn near_nodes_fail_over_as_fast_as_in_aafc371() -> anyhow::Result<()> {
-    let Some(release) = released("aafc371")? else { return Ok(()) };
+async fn near_nodes_fail_over_as_fast_as_in_0_3_0() -> anyhow::Result<()> {
+    let Some(release) = released("0.3.0")? else { return Ok(()) };
     let start = |program| {
         Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
     };
@@ -211,7 +211,7 @@ async fn near_nodes_fail_over_as_fast_as_in_aafc371() -> anyhow::Result<()> {
         }
         let [before, now] = took.map(Percentiles::of);
         let how = if freezes { "frozen" } else { "killed" };
-        report(&format!("leader {how} on loopback"), format!("aafc371: {before}; now: {now}"));
+        report(&format!("leader {how} on loopback"), format!("0.3.0: {before}; now: {now}"));
         ensure!(now.median() < before.median() * 5 / 4 + millis(10), "{before}; {now}");
     }
     for cluster in clusters {

@@ -112,7 +112,7 @@ async fn the_backlog_of_a_slow_state_store_stays_on_disk() -> anyhow::Result<()>
     ensure!(growing.max(starting) < before + GROWTH_MIB_MAX, "{figures}");
     // Only an optimised program can be compared with a release.
     if is_timed()
-        && let old @ Some(_) = released("82599bf")?
+        && let old @ Some(_) = released("0.5.0")?
     {
         let [_, was_growing, was_starting] = memory_with_backlog(old, mib).await?;
         let figures = format!("{figures}; 0.5.0 needs {was_growing} and {was_starting}");

@@ -105,8 +105,8 @@ async fn a_node_that_waits_to_join_refuses_every_method_in_json() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_a_node_of_1cde42b_it_reads_and_writes_after_the_upgrade() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+async fn beside_a_node_of_0_2_0_it_reads_and_writes_after_the_upgrade() -> anyhow::Result<()> {
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
     cluster.succeed(&["state", "set", "job", "k", "1"])?;
     let upgrade = async |index| {

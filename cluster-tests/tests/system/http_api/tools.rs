@@ -20,7 +20,7 @@ for name in sys.argv[2:]:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     let cluster =
         Cluster::start(1, Options { program, secured: true, ..Options::electing() }).await?;
     run(&cluster, "holdfast clients add ci --format curl")?;

@@ -158,7 +158,7 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_an_older_release_have_no_page() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     let cluster = Cluster::start(1, Options { program, ..Options::default() }).await?;
     cluster.run("ui --no-open")?.fails(5, &["upgrade one node"])
 }

@@ -63,7 +63,7 @@ async fn the_directory_of_a_release_is_tightened_and_no_link_is_followed() -> an
         return skip("only root can give up its capabilities");
     }
     let (temp, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/1cde42b-busy.tar.gz");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/0.2.0-busy.tar.gz");
     ensure!(Command::new("tar").arg("xpf").arg(archive).current_dir(&temp).status()?.success());
     let (data, outside) = (temp.path().join("data"), temp.path().join("expected.json"));
     symlink(&outside, data.join("raft-log/link"))?;

@@ -113,7 +113,7 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_waits_for_the_upgrade_of_all_members() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     let cluster =
         Cluster::start(2, Options { secured: true, program, ..Options::default() }).await?;
     cluster.kill(1);

@@ -31,18 +31,18 @@ const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
 type Open = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_of_ea948bb_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("ea948bb", 17, async |_| Ok(())).await
+async fn a_migration_of_0_1_0_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("0.1.0", 17, async |_| Ok(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("1cde42b", 17, async |node| hold_lock(node, "nightly", None).await).await
+async fn a_migration_of_0_2_0_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("0.2.0", 17, async |node| hold_lock(node, "nightly", None).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_of_aafc371_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("aafc371", 11, async |node| {
+async fn a_migration_of_0_3_0_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("0.3.0", 11, async |node| {
         hold_lock(node, "nightly", None).await?;
         hold_lock(node, "weighted", Some(3)).await
     })
@@ -56,7 +56,7 @@ async fn a_migration_survives_a_power_cut_at_each_step() -> anyhow::Result<()> {
         return skip("strace is missing, or not allowed");
     }
     let mut disks = [LoopFs::create(base, 200 << 20)?];
-    for release in &["aafc371", "1cde42b", "ea948bb"][..scale(3, 1)] {
+    for release in &["0.3.0", "0.2.0", "0.1.0"][..scale(3, 1)] {
         for (cuts, steps) in (1..).zip((scale(1, 9)..).step_by(scale(1, 13))) {
             let dir = disks[0].path().join("node");
             std::fs::create_dir(&dir)?;
@@ -81,8 +81,8 @@ async fn a_migration_survives_a_power_cut_at_each_step() -> anyhow::Result<()> {
 /// Keys and certificates expire, so the data directory cannot be checked in. Instead, the old release creates the
 /// directory each time that the test runs.
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+async fn credentials_of_0_2_0_survive_a_kill_at_each_step() -> anyhow::Result<()> {
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     if !has_strace() {
         return skip("strace is missing, or not allowed");
     }
@@ -113,7 +113,7 @@ async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<
         cluster.kill(0);
         if had_started {
             report(
-                "migration of 1cde42b with credentials",
+                "migration of 0.2.0 with credentials",
                 format!("whole after each of {steps} steps"),
             );
             break;
@@ -124,9 +124,9 @@ async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<()> {
-    without_room("1cde42b", "1cde42b", &["CURRENT", "state-1", "raft-log"]).await?;
+    without_room("0.2.0", "0.2.0", &["CURRENT", "state-1", "raft-log"]).await?;
     // The size of format 3 is known only after sled has opened it, which changes its files.
-    without_room("aafc371", "170ce3f", &["CURRENT", "raft-log"]).await
+    without_room("0.3.0", "0.4.0", &["CURRENT", "raft-log"]).await
 }
 
 /// Starts on a full disk with the archive of `writer`, and then goes back to the release `reader`.

@@ -1,8 +1,6 @@
 //! What operators do to a cluster that is only partly upgraded.
 // guarantee: safe-restore, old-data-opens
 
-use std::path::PathBuf;
-
 use anyhow::ensure;
 use holdfast_client::LockOptions;
 use holdfast_cluster_tests::{
@@ -13,7 +11,7 @@ use crate::support::writers::Writers;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_the_last_old_node_warns() -> anyhow::Result<()> {
-    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
     let cluster = Cluster::start(3, Options { program, ..Options::electing() }).await?;
     for index in [1, 2] {
         cluster.kill(index);
@@ -29,8 +27,8 @@ async fn removing_the_last_old_node_warns() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_aafc371_withholds_what_the_founder_of_a_fork_withholds() -> anyhow::Result<()> {
-    let program @ Some(_) = released("aafc371")? else { return Ok(()) };
+async fn a_node_of_0_3_0_withholds_what_the_founder_of_a_fork_withholds() -> anyhow::Result<()> {
+    let program @ Some(_) = released("0.3.0")? else { return Ok(()) };
     let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
     let copy = |index: usize| cluster.dir().join(format!("copy-{index}"));
     // The copy of n2 is the older one, so n1 founds the fork.
@@ -58,8 +56,8 @@ async fn a_node_of_aafc371_withholds_what_the_founder_of_a_fork_withholds() -> a
 
 // guarantee: safe-removal
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
-    let program @ Some(_) = released("170ce3f")? else { return Ok(()) };
+async fn nothing_is_removed_while_a_node_runs_0_4_0() -> anyhow::Result<()> {
+    let program @ Some(_) = released("0.4.0")? else { return Ok(()) };
     let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
     cluster.ok("state set job key 1")?;
     cluster.ok("changesource claim git --as alpha")?;
@@ -88,20 +86,19 @@ async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
 
 // 0.5.0 runs another version of openraft. Each release leads the other through elections and changes of members.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secured_cluster_with_nodes_of_82599bf_loses_no_write() -> anyhow::Result<()> {
-    let Some(old) = released("82599bf")? else { return Ok(()) };
-    loses_no_write(old, "0.5.0").await
+async fn a_secured_cluster_with_nodes_of_0_5_0_loses_no_write() -> anyhow::Result<()> {
+    loses_no_write("0.5.0").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the rolling upgrade covers this release in less time, so scripts/dev/full-size runs it"]
-async fn a_secured_cluster_with_nodes_of_90149e7_loses_no_write() -> anyhow::Result<()> {
-    let Some(old) = released("90149e7")? else { return Ok(()) };
-    loses_no_write(old, "0.7.0").await
+async fn a_secured_cluster_with_nodes_of_0_8_0_loses_no_write() -> anyhow::Result<()> {
+    loses_no_write("0.8.0").await
 }
 
-/// Mixes this program into a cluster that `old` has formed.
-async fn loses_no_write(old: PathBuf, version: &str) -> anyhow::Result<()> {
+/// Mixes this program into a cluster that the release `version` has formed.
+async fn loses_no_write(version: &str) -> anyhow::Result<()> {
+    let Some(old) = released(version)? else { return Ok(()) };
     let options = Options { program: Some(old.clone()), secured: true, ..Options::electing() };
     let cluster = Cluster::start(3, options).await?;
     let writers = Writers::start(&[cluster.client()], scale(8, 2)).await?;

@@ -1,6 +1,6 @@
 //! A data directory written by the first released program (0.1.0) opens without loss.
 //!
-//! `cluster-tests/data/ea948bb.tar.gz` holds the data directory of a killed node of that release, and `ea948bb.txt`
+//! `cluster-tests/data/0.1.0.tar.gz` holds the data directory of a killed node of that release, and `0.1.0.txt`
 //! lists the data in it. These files never change, and each release gets separate files. If an archive is missing and
 //! `UPDATE_GOLDENFILES=1` is set, the test runs the released program to create the archive.
 
@@ -33,8 +33,8 @@ const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data");
-    let (archive, contents) = (data.join("ea948bb.tar.gz"), data.join("ea948bb.txt"));
-    if let Some(program) = to_record("ea948bb", &archive)? {
+    let (archive, contents) = (data.join("0.1.0.tar.gz"), data.join("0.1.0.txt"));
+    if let Some(program) = to_record("0.1.0", &archive)? {
         record(&program, &archive, &contents).await?;
     }
     let dir = tempfile::tempdir()?;
@@ -55,7 +55,7 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
     restore.arg("restore").arg(data.join("format-1.backup")).args(["--data-dir", "data"]);
     Ended::of(restore.current_dir(&dir), HANG)?.ok()?;
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
-    ensure!(node.contents().await? == std::fs::read_to_string(data.join("ea948bb.txt"))?);
+    ensure!(node.contents().await? == std::fs::read_to_string(data.join("0.1.0.txt"))?);
     Ok(())
 }
 
@@ -63,7 +63,7 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
-    let archive = data.join("ea948bb.tar.gz").to_string_lossy().into_owned();
+    let archive = data.join("0.1.0.tar.gz").to_string_lossy().into_owned();
     let root = dir.path().to_string_lossy();
     tar(&["-xzf", &archive, "-C", &root])?;
     let succeed = |line: &str| {
@@ -77,26 +77,32 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     std::fs::remove_dir_all(dir.path().join("data"))?;
     succeed("restore file --data-dir data --trust-clock")?;
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
-    ensure!(node.contents().await? == std::fs::read_to_string(data.join("ea948bb.txt"))?);
+    ensure!(node.contents().await? == std::fs::read_to_string(data.join("0.1.0.txt"))?);
     Ok(())
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_82599bf_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("82599bf").await
+async fn a_directory_of_0_5_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("0.5.0").await
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_5628c74_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("5628c74").await
+async fn a_directory_of_0_6_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("0.6.0").await
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_90149e7_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("90149e7").await
+async fn a_directory_of_0_7_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("0.7.0").await
+}
+
+// guarantee: old-data-opens
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_0_8_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
+    opens_whole_and_can_go_back("0.8.0").await
 }
 
 async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
@@ -117,7 +123,7 @@ async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_with_format_3_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
-    let Some(old) = released("170ce3f")? else { return Ok(()) };
+    let Some(old) = released("0.4.0")? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let run_old =
         |line: &str| Ended::of(Command::new(&old).args(line.split(' ')).current_dir(&dir), HANG);
@@ -137,10 +143,10 @@ async fn a_release_with_format_3_restores_its_backup_after_an_upgrade() -> anyho
     Ok(())
 }
 
-/// Returns the binary of release `commit`, if available, when `UPDATE_GOLDENFILES` is set and `archive` is missing.
-pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
+/// Returns the binary of release `version`, if available, when `UPDATE_GOLDENFILES` is set and `archive` is missing.
+pub(super) fn to_record(version: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
-    if is_wanted { released(commit) } else { Ok(None) }
+    if is_wanted { released(version) } else { Ok(None) }
 }
 
 /// Fills a directory using the released program, and records its contents.

@@ -22,8 +22,8 @@ const LOOPBACK: &str = "127.0.0.1:7481";
 
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    let Some(old) = released("ea948bb")? else { return Ok(()) };
+fn nodes_of_0_1_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    let Some(old) = released("0.1.0")? else { return Ok(()) };
     machines::test(3, async |site| {
         let new = holdfast()?;
         site.machines().iter().for_each(|machine| machine.install(&old));
@@ -49,7 +49,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         wait_for("all nodes know the newest calls", HANG, adds).await?;
         let (written, _) = load.end().await?;
         report(
-            &format!("upgrade from ea948bb under {} writers", Load::writers()),
+            &format!("upgrade from 0.1.0 under {} writers", Load::writers()),
             format!("{written} writes, 0 failed"),
         );
 
@@ -76,8 +76,8 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 
 // guarantee: old-data-opens, lock-capacity
 #[test]
-fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    let Some(old) = released("1cde42b")? else { return Ok(()) };
+fn nodes_of_0_2_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    let Some(old) = released("0.2.0")? else { return Ok(()) };
     machines::test(3, async |site| {
         site.machines().iter().for_each(|machine| machine.install(&old));
         start(site, peer_addr).await?;
@@ -100,7 +100,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         queue.end_with_weights().await?;
         let (written, _) = load.end().await?;
         report(
-            &format!("upgrade from 1cde42b under {} writers", Load::writers()),
+            &format!("upgrade from 0.2.0 under {} writers", Load::writers()),
             format!("{written} writes, 0 failed"),
         );
         secure(site, &keys).await
@@ -109,33 +109,40 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_aafc371_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_with_a_step_back("aafc371", go_back)
+fn nodes_of_0_3_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.3.0", go_back)
 }
 
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_170ce3f_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_with_a_step_back("170ce3f", go_back)
+fn nodes_of_0_4_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.4.0", go_back)
 }
 
 // The format is the same, so a node goes back on its own directory.
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_82599bf_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_with_a_step_back("82599bf", async |site, old| replace(site, 3, old).await)
+fn nodes_of_0_5_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.5.0", async |site, old| replace(site, 3, old).await)
 }
 
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_5628c74_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_with_a_step_back("5628c74", async |site, old| replace(site, 3, old).await)
+#[ignore = "the releases before and after it have the same formats, so scripts/dev/full-size runs it"]
+fn nodes_of_0_6_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.6.0", async |site, old| replace(site, 3, old).await)
 }
 
 // guarantee: old-data-opens
 #[test]
-fn nodes_of_90149e7_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_with_a_step_back("90149e7", async |site, old| replace(site, 3, old).await)
+fn nodes_of_0_7_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.7.0", async |site, old| replace(site, 3, old).await)
+}
+
+// guarantee: old-data-opens
+#[test]
+fn nodes_of_0_8_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.8.0", async |site, old| replace(site, 3, old).await)
 }
 
 fn replaced_with_a_step_back(
@@ -186,7 +193,7 @@ async fn go_back(site: &Site, old: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
-    let Some(old) = released("ea948bb")? else { return Ok(()) };
+    let Some(old) = released("0.1.0")? else { return Ok(()) };
     let all = [[1, 2, 3], [2, 1, 3], [2, 3, 1], [1, 3, 2], [3, 1, 2], [3, 2, 1]];
     let told = AtomicBool::new(true);
     for order in &all[..scale(6, 3)] {
@@ -203,7 +210,7 @@ fn a_false_quorum_of_the_released_program_is_mended() -> anyhow::Result<()> {
 
 #[test]
 fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
-    let Some(old) = released("ea948bb")? else { return Ok(()) };
+    let Some(old) = released("0.1.0")? else { return Ok(()) };
     machines::test(3, async |site| {
         let keys = false_quorum(site, &old).await?;
         site.machines().iter().for_each(Machine::kill);

@@ -6,10 +6,11 @@ import re
 
 import pytest
 
-from tests.support.checkout import ROOT
+from tests.support.checkout import RELEASES, ROOT
 
 REAL = [
     ".ci/run",
+    ".config/releases.txt",
     "scripts/dev/old-binaries",
     "scripts/dev/lib/needs.sh",
     "scripts/dev/lib/phases.bash",
@@ -28,7 +29,7 @@ STAND_INS = {
     "bin/xz": 'cat "$3"',
     "bin/cargo": 'mkdir -p "$7/release" && printf built >"$7/release/holdfast"',
 }
-COMMITS = re.findall(r"\b[0-9a-f]{7}\b", (ROOT / "scripts/dev/old-binaries").read_text())
+VERSIONS = list(RELEASES)
 
 
 @pytest.fixture
@@ -45,14 +46,14 @@ def source(checkout):
     return checkout
 
 
-def add_history(source, commits):
+def add_history(source, versions):
     source.commit("bin")
-    for commit in commits:
-        source.run("git", "branch", commit)
+    for version in versions:
+        source.run("git", "branch", RELEASES[version])
 
 
-def add_archives(source, commits):
-    source.write({f"../shared/released/{commit}.holdfast.xz": "unpacked" for commit in commits})
+def add_archives(source, versions):
+    source.write({f"../shared/released/{RELEASES[one]}.holdfast.xz": "unpacked" for one in versions})
 
 
 def provided(source):
@@ -60,22 +61,22 @@ def provided(source):
 
 
 def test_with_archives_nothing_is_left_out(source):
-    add_history(source, COMMITS)
-    add_archives(source, COMMITS[1:])
+    add_history(source, VERSIONS)
+    add_archives(source, VERSIONS[1:])
     assert "tests: optional=\n" in source.run(".ci/run")
-    assert provided(source) == {**dict.fromkeys(COMMITS, "unpacked"), COMMITS[0]: "built"}
+    assert provided(source) == {**dict.fromkeys(VERSIONS, "unpacked"), VERSIONS[0]: "built"}
 
 
 def test_with_archives_a_release_that_cannot_be_had_fails_the_run(source):
-    add_archives(source, COMMITS[:-1])
-    assert f"left out {COMMITS[-1]}" in source.run(".ci/run", code=1)
+    add_archives(source, VERSIONS[:-1])
+    assert f"left out {VERSIONS[-1]}" in source.run(".ci/run", code=1)
 
 
 def test_without_archives_only_the_last_release_is_built(source):
-    add_history(source, COMMITS)
+    add_history(source, VERSIONS)
     said = source.run(".ci/run")
-    assert provided(source) == {COMMITS[-1]: "built"}
-    assert re.findall(r"left out (\w+)", said) == COMMITS[:-1]
+    assert provided(source) == {VERSIONS[-1]: "built"}
+    assert re.findall(r"left out ([\d.]+)", said) == VERSIONS[:-1]
     assert "tests: optional=true\n" in said
 
 
@@ -84,7 +85,7 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
     if is_clone:
         add_history(source, [])
     before, after = source.run(".ci/run").split("first build")
-    assert re.findall(rf"left out (\w+).*{remedy}", before) == COMMITS
+    assert re.findall(rf"left out ([\d.]+).*{remedy}", before) == VERSIONS
     assert "tests: optional=true\n" in after
 
 

@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from buildbot.util.sautils import hash_columns
 
 from tests.support.buildbot.masters import Master
-from tests.support.checkout import ROOT
+from tests.support.checkout import RELEASES, ROOT
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
 from tests.support.proxy import Proxy
@@ -26,13 +26,6 @@ from tests.support.scale import HANG, is_timed, scale
 LEASE = 3.0 if is_timed() else 4.0
 GRACE = scale(10.0, 4.0)
 SUCCESS, RETRY, CANCELLED = 0, 5, 6
-RELEASES = {
-    "0.3.0": "aafc3712",
-    "0.4.0": "170ce3fa",
-    "0.5.0": "82599bf3",
-    "0.6.0": "5628c749",
-    "0.7.0": "90149e74",
-}
 
 POOL = "BuildmasterConfig['db']['engine_kwargs'] = {'pool_size': 15, 'max_overflow': 0}\n"
 """Keeps all of a master's 15 connections open. By default, ten of them close after each use.

@@ -7,10 +7,11 @@ import threading
 
 import pytest
 
+from tests.support.checkout import RELEASES
 from tests.support.cluster import LATE_ELECTIONS, run_cluster
 from tests.support.scale import HANG, report, scale
 
-from .farm import RELEASES, RETRY, SUCCESS
+from .farm import RETRY, SUCCESS
 
 PERIOD = scale(2, 4)
 """The time between two hooks, in seconds."""
@@ -26,7 +27,7 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [one for one in RELEASES if one not in ("0.1.0", "0.2.0")])
 def test_upgrade_from_a_release_loses_and_doubles_nothing(new_farm, release):
     with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, a={}, b={}) as farm:
         for host in farm.hosts:

@@ -15,7 +15,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.checkout import ROOT, binary
+from tests.support.checkout import RELEASES, ROOT, binary
 
 DIRECTORY = ROOT / "target/site"
 _PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
@@ -43,10 +43,10 @@ python3 -m venv /opt/buildbot
 
 
 @contextlib.contextmanager
-def prepared(suite, commit=None):
+def prepared(suite, version=None):
     """Yields the image's directory. A second run waits, because an image in use must not change.
 
-    The release files of a released ``commit`` are in /root/COMMIT.
+    The release files of a released ``version`` are in /root/VERSION.
     """
     directory = DIRECTORY / suite
     directory.mkdir(parents=True, exist_ok=True)
@@ -61,9 +61,9 @@ def prepared(suite, commit=None):
         _keep(system, recipe, lambda: _install(debian, system, release, _PYTHON[suite]))
         _replace(system / "root/release", release)
         _replace(system / "root/deploy", ROOT / "docs/deploy")
-        if commit:
-            older = system / "root" / commit
-            _keep(older, commit, lambda: _package_commit(commit, older))
+        if version:
+            older = system / "root" / version
+            _keep(older, version, lambda: _package_version(version, older))
         yield system
 
 
@@ -75,11 +75,11 @@ def _package(source, program, directory):
     _run_base("hatchling", *wheel, cwd=source / "python")
 
 
-def _package_commit(commit, directory):
-    program = ROOT / "target/releases" / commit[:7] / "holdfast"
+def _package_version(version, directory):
+    program = ROOT / "target/releases" / version / "holdfast"
     assert program.exists(), f"{program} is missing; run scripts/dev/old-binaries --build"
     with tempfile.TemporaryDirectory() as source:
-        _run("git", "-C", ROOT, "archive", "--output", f"{source}/source.tar", commit)
+        _run("git", "-C", ROOT, "archive", "--output", f"{source}/source.tar", RELEASES[version])
         _run("tar", "-xf", "source.tar", cwd=source)
         _package(Path(source), program, directory)
 

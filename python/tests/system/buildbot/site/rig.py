@@ -53,12 +53,12 @@ c['www'].update(port='tcp:8010:interface=127.0.0.1', auth=util.UserPasswordAuth(
 
 
 @contextlib.contextmanager
-def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm", commit=None):
-    """Boots new machines with these host names, and with the release files of a commit too."""
+def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm", version=None):
+    """Boots new machines with these host names, and with the release files of a version too."""
     with contextlib.ExitStack() as stack:
         # The machines' users must be able to read their disks.
         stack.callback(os.umask, os.umask(0o022))
-        system = stack.enter_context(image.prepared(suite, commit))
+        system = stack.enter_context(image.prepared(suite, version))
         stack.enter_context(switch())
         machines = [Machine(name, n, system, directory) for n, name in enumerate(names, 1)]
         rig = Rig(machines, Machine("old", 20, system, directory))
@@ -101,9 +101,9 @@ class Rig:
             machine.wait_until_booted()
             machine.run(f"echo {self.old.address} old >>/etc/hosts")
 
-    def follow(self, *headings, commit=None):
+    def follow(self, *headings, version=None):
         for heading in headings:
-            for place, commands in page.blocks(heading, commit):
+            for place, commands in page.blocks(heading, version):
                 self.type(place, commands)
 
     def type(self, place, commands):

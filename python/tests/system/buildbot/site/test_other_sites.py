@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.checkout import ROOT
+from tests.support.checkout import RELEASES, ROOT
 from tests.support.scale import report
 
 from . import page
@@ -57,7 +57,7 @@ def test_up_adopts_a_site_that_was_set_up_by_hand(tmp_path):
 
 
 def released(path):
-    show = ["git", "-C", ROOT, "show", f"{page.BY_HAND}:docs/deploy/{path}"]
+    show = ["git", "-C", ROOT, "show", f"{RELEASES[page.BY_HAND]}:docs/deploy/{path}"]
     return subprocess.check_output(show, text=True)
 
 
@@ -69,9 +69,9 @@ def set_up_by_hand(rig):
             machine.run(f"rm -f site.conf; cat >{Path(name).name}", text)
     rig.start_stock_master()
     steps = ("2. The cluster", "3. The database", "4. The proxy and the address", "5. The workers")
-    rig.follow(*steps, commit=page.BY_HAND)
+    rig.follow(*steps, version=page.BY_HAND)
     rig.stop_stock_master()
-    rig.follow("6. The history", "7. The masters", commit=page.BY_HAND)
+    rig.follow("6. The history", "7. The masters", version=page.BY_HAND)
     rig.point_name_at(ADDRESS)
     rig.wait_until_whole()
 

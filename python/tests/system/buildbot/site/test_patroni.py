@@ -23,7 +23,7 @@ HOLDFAST = "HOLDFAST_CREDENTIAL=secrets/admin.credential holdfast"
 @pytest.fixture(scope="module")
 def _rig(machines):
     machines.install_by_hand()
-    machines.follow("2. The cluster", "3. The database", commit=page.BY_HAND)
+    machines.follow("2. The cluster", "3. The database", version=page.BY_HAND)
     machines.sql("CREATE TABLE marks (n serial)")
     return machines
 

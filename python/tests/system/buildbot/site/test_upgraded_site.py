@@ -36,22 +36,22 @@ LARGE_WRITE = "CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_seri
 
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("machines"), commit=page.FIRST_PROGRAM) as rig:
+    with running(tmp_path_factory.mktemp("machines"), version=page.FIRST_PROGRAM) as rig:
         set_up_with_the_release(rig)
         upgrade(rig)
         yield rig
 
 
 def set_up_with_the_release(rig):
-    commit = page.FIRST_PROGRAM
+    version = page.FIRST_PROGRAM
     rig.start_stock_master()
-    rig.machines[0].run(f"cp /root/{commit}/holdfast* .")
-    rig.follow("1. The settings", "2. The secrets", "3. The workers", commit=commit)
+    rig.machines[0].run(f"cp /root/{version}/holdfast* .")
+    rig.follow("1. The settings", "2. The secrets", "3. The workers", version=version)
     rig.stop_stock_master()
     rig.old.run("""cd /srv/master; echo "TITLE = 'code-0'" >own.py; cat >>master.cfg""", OWN_LINES)
-    rig.type(*page.blocks("4. The history", commit)[0])
+    rig.type(*page.blocks("4. The history", version)[0])
     rig.point_name_at(ADDRESS)
-    rig.follow("5. The other machines", commit=commit)
+    rig.follow("5. The other machines", version=version)
     start_records(rig)
 
 
