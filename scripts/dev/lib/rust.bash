@@ -7,7 +7,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [[ -n ${HOLDFAST_SCALE:-} ]]; then
   # Time bounds are promises of the optimised program, alone on its machine.
   profile=dist
-  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-$target/dist/holdfast} NEXTEST_PROFILE=timed
+  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/dist/holdfast}} NEXTEST_PROFILE=timed
 else
   profile=dev
   export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/debug/holdfast}}

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// Runs `scripts/cluster`, which must succeed, and returns its output.
 pub(super) fn script(user: &User, line: &str) -> anyhow::Result<String> {
     let mut script = user.command(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/cluster"));
-    Ended::of(script.args(line.split(' ')).env("HOLDFAST_BIN", holdfast()?), 3 * HANG)?.ok()
+    Ended::of(script.args(line.split(' ')).env("HOLDFAST_BINARY", holdfast()?), 3 * HANG)?.ok()
 }
 
 /// Waits for a status that meets the condition, and returns it.

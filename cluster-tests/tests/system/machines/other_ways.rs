@@ -33,7 +33,7 @@ fn three_commands_make_a_cluster_and_one_line_adds_a_machine() -> anyhow::Result
 
         copy_script(site.machine(5))?;
         let by_script =
-            "echo hfj1_… | HOLDFAST_BIN=/usr/local/bin/holdfast sh cluster join - >log 2>&1 &";
+            "echo hfj1_… | HOLDFAST_BINARY=/usr/local/bin/holdfast sh cluster join - >log 2>&1 &";
         for (number, join) in [(4, join.as_str()), (5, by_script)] {
             let began = Instant::now();
             run_invited(first, invite, site.machine(number), join)?;
@@ -100,7 +100,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
         run(first, &format!("{exposed} --data-dir n1 --insecure-network"))?;
         copy_script(second)?;
         let join = "sh cluster join 10.0.0.1:7480 --client-addr 10.0.0.2:7480";
-        run(second, &format!("HOLDFAST_BIN=/usr/local/bin/holdfast {join} >log 2>&1 &"))?;
+        run(second, &format!("HOLDFAST_BINARY=/usr/local/bin/holdfast {join} >log 2>&1 &"))?;
         let status = "holdfast status --endpoints 10.0.0.2:7480";
         says(second, status, "2 of 2 voters").await?;
         says(second, status, "insecure network").await?;

@@ -24,7 +24,7 @@ impl Scratch {
 
     fn run(&self, line: &str) -> anyhow::Result<Output> {
         let mut shell = self.0.command("sh");
-        shell.args(["-c", line]).env("HOLDFAST_BIN", holdfast()?);
+        shell.args(["-c", line]).env("HOLDFAST_BINARY", holdfast()?);
         shell.output().with_context(|| format!("run {line}"))
     }
 
