@@ -26,7 +26,7 @@ jobs:
       - name: Let root use the runner's checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update -qq && apt-get install -y -qq debhelper python3-venv
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: scripts/release target/files
@@ -36,7 +36,7 @@ jobs:
           install target/holdfast-*/holdfast /usr/local/bin
           test "$(holdfast --version)" = "holdfast ${GITHUB_REF_NAME#v}"
           holdfast demo
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.runner }}
           path: target/files/holdfast*
@@ -49,7 +49,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: built
       - name: Attach the files to a draft release
