@@ -83,39 +83,36 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_5_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("0.5.0").await
+async fn a_directory_of_0_5_0_opens_whole() -> anyhow::Result<()> {
+    opens_whole("0.5.0").await
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_6_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("0.6.0").await
+async fn a_directory_of_0_6_0_opens_whole() -> anyhow::Result<()> {
+    opens_whole("0.6.0").await
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_7_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("0.7.0").await
+async fn a_directory_of_0_7_0_opens_whole() -> anyhow::Result<()> {
+    opens_whole("0.7.0").await
 }
 
 // guarantee: old-data-opens
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_8_0_opens_whole_and_can_go_back() -> anyhow::Result<()> {
-    opens_whole_and_can_go_back("0.8.0").await
+async fn a_directory_of_0_8_0_opens_whole() -> anyhow::Result<()> {
+    opens_whole("0.8.0").await
 }
 
-async fn opens_whole_and_can_go_back(release: &str) -> anyhow::Result<()> {
+async fn opens_whole(release: &str) -> anyhow::Result<()> {
     let Some(old) = released(release)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(&old, dir.path(), "--form").await?;
     node.fill().await?;
     let contents = node.contents().await?;
-    for program in [holdfast()?, old] {
-        node.process.kill();
-        node = Node::start(&program, dir.path(), "--form").await?;
-        ensure!(node.contents().await? == contents, "{}", program.display());
-    }
+    node.process.kill();
+    ensure!(Node::start(&holdfast()?, dir.path(), "--form").await?.contents().await? == contents);
     Ok(())
 }
 

@@ -53,7 +53,9 @@ def add_history(source, versions):
 
 
 def add_archives(source, versions):
-    source.write({f"../shared/released/{RELEASES[one]}.holdfast.xz": "unpacked" for one in versions})
+    source.write(
+        {f"../shared/released/{RELEASES[one]}.holdfast.xz": "unpacked" for one in versions}
+    )
 
 
 def provided(source):
