@@ -41,6 +41,9 @@ is "the node's user" "$(stat -c %U "/proc/$(node_pid)")" holdfast
 systemctl start holdfast-backup || fail "the backup"
 holdfast restore /var/lib/holdfast-backups/*.backup --verify
 
+echo "== masters"
+/packages/test-masters.sh
+
 echo "== upgrade"
 before=$(node_pid)
 dpkg --install /packages/holdfast_*-2_*.deb
