@@ -68,6 +68,8 @@ class Runtime:
             self.pool: Pool = connected_as.pool
         else:
             self.pool = Pool(loop.here(), endpoints, parent.pool if parent else None, credential)
+            for address in _learned_from(endpoints) if parent is None else ():
+                self.pool.note_confirmed(address)
             # This runs in the loop's next round, at the latest with the next connection probe.
             self.pool.loop.call_when_freed(self, self.pool.close)
         self.sessions = Sessions(self, session_idle)
@@ -265,3 +267,16 @@ def header_of(response: Message) -> ResponseHeader:
     """The header that every response has."""
     header: ResponseHeader = response.header  # type: ignore[attr-defined]
     return header
+
+
+def _learned_from(endpoints: Sequence[str]) -> list[str]:
+    """The nodes that an enclosing ``holdfast lock`` or ``claim`` has learned from these endpoints.
+
+    That list includes the endpoints. If it lacks one, a script has changed ``HOLDFAST_ENDPOINTS``,
+    perhaps to another cluster, and no call may fall back to the inherited nodes.
+    """
+    given, learned = (
+        os.environ.get(name, "").replace(",", " ").split()
+        for name in ("HOLDFAST_ENDPOINTS", "HOLDFAST_LEARNED_ENDPOINTS")
+    )
+    return learned if given and given == list(endpoints) and set(given) <= set(learned) else []

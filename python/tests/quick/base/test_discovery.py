@@ -98,3 +98,33 @@ def test_forked_child_inherits_the_learned_nodes(advertised: list[Proxy]) -> Non
             client.masters.list_masters()
 
         assert in_child(read) == 0
+
+
+@pytest.mark.parametrize(
+    ("argument", "given", "learned", "expected"),
+    [
+        (None, "b", "a,b,c", "bac"),
+        ("b", "b", "a,b,c", "bac"),
+        (None, "b", "", "b"),
+        ("a", "b", "a,b,c", "a"),
+        (None, "x", "a,b,c", "x"),
+    ],
+)
+def test_inherited_nodes_count_as_learned_unless_others_are_chosen(
+    monkeypatch: pytest.MonkeyPatch, argument: str | None, given: str, learned: str, expected: str
+) -> None:
+    monkeypatch.setenv("HOLDFAST_ENDPOINTS", given)
+    monkeypatch.setenv("HOLDFAST_LEARNED_ENDPOINTS", learned)
+    pool = Client(argument).engine.runtime.pool
+    assert order(pool) == [*expected]
+    assert [endpoint.address for endpoint in pool.configured()] == [expected[0]]
+
+
+def test_first_call_falls_back_to_an_inherited_node(
+    monkeypatch: pytest.MonkeyPatch, advertised: list[Proxy]
+) -> None:
+    monkeypatch.setenv("HOLDFAST_ENDPOINTS", advertised[0].address)
+    monkeypatch.setenv("HOLDFAST_LEARNED_ENDPOINTS", ",".join(one.address for one in advertised))
+    advertised[0].refuse()
+    with Client(namespace="inherited") as client:
+        assert not client.masters.list_masters()
