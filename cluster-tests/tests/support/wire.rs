@@ -4,14 +4,14 @@ use anyhow::Context as _;
 use holdfast_client::Credential;
 use holdfast_cluster_tests::Cluster;
 use holdfast_proto::peer::peer_client::PeerClient;
+use holdfast_proto::raw::Raw;
 use holdfast_proto::{peer, tls, v1};
 use hyper_util::rt::TokioIo;
 use prost::Message;
-use prost::bytes::{Buf as _, BufMut as _, Bytes};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::net::TcpStream;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::Codec;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
@@ -132,7 +132,7 @@ impl Wire {
 
     /// Makes a call of any kind with arbitrary bytes as its one message. `path` is the full gRPC path.
     pub(crate) async fn send(&self, path: &str, request: Vec<u8>) -> Answer {
-        Ok(self.start(path, request, Verbatim).await?.message().await?.is_some())
+        Ok(self.start(path, request, Raw).await?.message().await?.is_some())
     }
 
     /// Like [`Wire::send`], but sends a unary call through the `Pipeline/Exchange` stream.
@@ -163,42 +163,5 @@ impl Wire {
         grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
         let request = Request::from_parts(self.metadata.clone(), Default::default(), message);
         Ok(grpc.server_streaming(request, path.parse().unwrap(), codec).await?.into_inner())
-    }
-}
-
-/// Passes the bytes of messages through unchanged.
-struct Verbatim;
-
-impl Codec for Verbatim {
-    type Encode = Vec<u8>;
-    type Decode = Bytes;
-    type Encoder = Verbatim;
-    type Decoder = Verbatim;
-
-    fn encoder(&mut self) -> Verbatim {
-        Verbatim
-    }
-
-    fn decoder(&mut self) -> Verbatim {
-        Verbatim
-    }
-}
-
-impl Encoder for Verbatim {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put_slice(&item);
-        Ok(())
-    }
-}
-
-impl Decoder for Verbatim {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(from.copy_to_bytes(from.remaining())))
     }
 }
