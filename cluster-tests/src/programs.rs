@@ -33,6 +33,9 @@ fn build() -> anyhow::Result<PathBuf> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(workspace()).args(["build", "--package", "holdfast-cli", "--target-dir"]);
     cargo.arg(target).arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
+    if !cfg!(feature = "jemalloc") {
+        cargo.arg("--no-default-features");
+    }
     // Cargo describes this package to its tests. Build scripts watch these variables, and would all run again.
     for (variable, _) in std::env::vars_os() {
         let text = variable.to_string_lossy();
