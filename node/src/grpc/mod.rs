@@ -15,4 +15,4 @@ pub(crate) mod peer;
 mod predecode;
 pub(crate) mod routes;
 pub(crate) mod services;
-mod status;
+pub(crate) mod status;

@@ -6,6 +6,8 @@
 //! call. Clients base their decisions on `applied` and `reach`, never on the text. See `common.proto` for the contract.
 
 use std::collections::HashMap;
+use std::error::Error as _;
+use std::sync::Arc;
 
 use holdfast_machine::trust::Denial;
 use holdfast_machine::{Fault, Reach, Refusal, RefusalKind, grouped};
@@ -50,6 +52,11 @@ pub(super) enum WatchEnded {
     Stopping,
 }
 
+/// A status's message without its advice. It is the source of the status, and never leaves the node.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Cause(String);
+
 struct Failure {
     code: Code,
     reason: &'static str,
@@ -91,7 +98,11 @@ impl Node {
             applied: Applied::No(refusal.reach()),
             fields: refusal.fields(),
         };
-        self.status(failure, revision)
+        let mut status = self.status(failure, revision);
+        if let Refusal::LeaseLost { lease } = refusal {
+            status.set_source(Arc::new(Cause(format!("lease {lease} has ended"))));
+        }
+        status
     }
 
     /// Like `refused`, but reports the latest revision that this node has applied.
@@ -152,9 +163,10 @@ impl Node {
 
     /// The status of a call that some nodes may not support yet.
     pub(super) fn upgrade_pending(&self) -> Status {
-        let message = "some node runs an older release, which does not know this call; upgrade all \
-                       nodes first";
-        self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)
+        let cause = "some node runs an older release, which does not know this call";
+        advised(cause, "upgrade all nodes first", |message| {
+            self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)
+        })
     }
 
     /// The status of a lookup of a name that does not exist.
@@ -166,21 +178,21 @@ impl Node {
     }
 
     pub(crate) fn write_failed(&self, failed: WriteFailed) -> Status {
-        self.status_here(match failed {
+        match failed {
             WriteFailed::Unknown(cause) => {
-                let message = format!(
-                    "outcome unknown: {cause}; retrying with the same session and seq is safe"
-                );
-                let failure = Failure::new(Code::Unknown, "OUTCOME_UNKNOWN", message);
-                Failure { applied: Applied::Unknown, ..failure }
+                let advice = "retrying with the same session and seq is safe";
+                advised(&format!("outcome unknown: {cause}"), advice, |message| {
+                    let failure = Failure::new(Code::Unknown, "OUTCOME_UNKNOWN", message);
+                    self.status_here(Failure { applied: Applied::Unknown, ..failure })
+                })
             }
-            WriteFailed::NotApplied { reason, message } => match reason {
+            WriteFailed::NotApplied { reason, message } => self.status_here(match reason {
                 NotProposed::NotLeader => Failure::new(Code::Unavailable, "NO_LEADER", message),
                 NotProposed::Stopping => Failure::new(Code::Unavailable, "STOPPING", message),
                 NotProposed::Overloaded => overloaded(message),
                 NotProposed::NoRoom(no_room) => full(&no_room, message),
-            },
-        })
+            }),
+        }
     }
 
     pub(crate) fn read_failed(&self, failed: ReadFailed) -> Status {
@@ -249,15 +261,7 @@ impl Node {
 
     pub(super) fn watch_ended(&self, ended: WatchEnded) -> Status {
         let (code, reason, message, fields) = match ended {
-            WatchEnded::Compacted { oldest } => (
-                Code::OutOfRange,
-                "COMPACTED",
-                format!(
-                    "changes before revision {oldest} are no longer available; read the state and \
-                     watch from its revision"
-                ),
-                vec![("oldest", oldest.to_string())],
-            ),
+            WatchEnded::Compacted { oldest } => return self.compacted(oldest),
             WatchEnded::SlowReader { last } => (
                 Code::ResourceExhausted,
                 "SLOW_READER",
@@ -282,6 +286,14 @@ impl Node {
             }
         };
         self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
+    }
+
+    fn compacted(&self, oldest: u64) -> Status {
+        let cause = format!("changes before revision {oldest} are no longer available");
+        advised(&cause, "read the state and watch from its revision", |message| {
+            let failure = Failure::new(Code::OutOfRange, "COMPACTED", message);
+            self.status_here(Failure { fields: vec![("oldest", oldest.to_string())], ..failure })
+        })
     }
 
     /// Builds the error for loading an object whose body is damaged on this node. Clients then try another node.
@@ -339,6 +351,19 @@ impl Node {
         let details = ErrorDetails::with_error_info(failure.reason, DOMAIN, metadata);
         Status::with_error_details(failure.code, failure.message, details)
     }
+}
+
+/// Builds a status whose message ends with advice for gRPC clients. [`cause_of`] leaves that advice out.
+pub(crate) fn advised(cause: &str, advice: &str, build: impl FnOnce(&str) -> Status) -> Status {
+    let mut status = build(&format!("{cause}; {advice}"));
+    status.set_source(Arc::new(Cause(cause.to_owned())));
+    status
+}
+
+/// Returns the message of a status that this node has built, without advice for gRPC clients.
+pub(crate) fn cause_of(status: &Status) -> &str {
+    let cause = status.source().and_then(|source| source.downcast_ref::<Cause>());
+    cause.map_or(status.message(), |Cause(cause)| cause)
 }
 
 /// The status for an unauthenticated caller. It reveals nothing about the cluster.

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+// Nodes and commands of other releases send and recognise these two prefixes, so their text must not change.
+/// The prefix of a node's reason for not being ready, while it waits for the other voters after a move.
+pub const MOVED: &str = "moved: ";
+/// The prefix of an empty node's reason for refusing calls.
+pub const WAITING_TO_JOIN: &str = "waiting to join a cluster: ";
+
 /// The display name of a node id.
 pub fn node_name(id: u64) -> String {
     format!("n{id}")

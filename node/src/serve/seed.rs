@@ -21,6 +21,7 @@ use super::{ServeError, found};
 use crate::config::{Config, Start, host_and_port};
 use crate::grpc::peer::gate::Gate;
 use crate::grpc::services::waiting::{Seed, Waiting};
+use crate::monitoring::words::WAITING_TO_JOIN;
 use crate::raft::network::Dialer;
 use crate::raft::types::Member;
 use crate::request::node::Node;
@@ -99,7 +100,7 @@ pub(super) async fn wait(
     let pending = newcomer.identity;
     let joining = asking.join_first(newcomer, &others, RETRY_PAUSE, |asked| {
         let why = explain(asked);
-        waiting.explain(&format!("waiting to join a cluster: {why}"));
+        waiting.explain(&format!("{WAITING_TO_JOIN}{why}"));
         Ok(why)
     });
     waiting.until(pending, joining).await

@@ -15,7 +15,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::monitoring::alarm;
-use crate::monitoring::words::millis;
+use crate::monitoring::words::{MOVED, millis};
 use crate::request::leadership::{Lead, Leader, SILENT_TRIPS};
 use crate::request::node::Node;
 
@@ -62,8 +62,7 @@ pub(crate) enum NotReady {
     CatchingUp { applied: u64, committed: u64 },
     #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
     Unreachable { leader: u64, cause: String },
-    /// Keep the prefix "moved" in this message, because `holdfast status` matches on it.
-    #[error("moved: {0}")]
+    #[error("{MOVED}{0}")]
     Moved(String),
     #[error("{0}")]
     WritesRefused(String),

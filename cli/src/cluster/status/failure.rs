@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_node::diagnosis::are_forked;
+use holdfast_node::words::WAITING_TO_JOIN;
 
 use super::{Assessment, Verdict};
 use crate::cluster::service;
@@ -105,7 +106,7 @@ impl Assessment {
             .iter()
             .map(|node| format!("{}: {}", node.endpoint, node.reason.clone().unwrap_or_default()))
             .collect();
-        if tried.iter().any(|line| line.contains("waiting to join a cluster: ")) {
+        if tried.iter().any(|line| line.contains(WAITING_TO_JOIN)) {
             let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
             return tried.into_iter().fold(failure, Failure::and_cause);
         }

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::link::{self, Link, Pass, Proof};
 use crate::grpc::header::is_grpc;
-use crate::grpc::status::to_stranger;
+use crate::grpc::status::{advised, to_stranger};
 use crate::request::node::Node;
 use crate::runtime;
 use crate::security::audit;
@@ -126,11 +126,9 @@ async fn admit(
     }
     let who = found.ok_or_else(|| match secret {
         Some(_) => unknown_token(),
-        None => to_stranger(
-            Code::Unauthenticated,
-            "UNAUTHENTICATED",
-            "the call has no token; use a credential file",
-        ),
+        None => advised("the call has no token", "use a credential file", |message| {
+            to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message)
+        }),
     })?;
     if let (Who::Client(Credential { name, role, hash, .. }), Some(secret)) = (&who, &secret) {
         link.passed(Pass::Token { id: trust::id_of(secret), of: trust::id_of(hash) });

@@ -6,7 +6,7 @@ use holdfast_proto::v1::Verdict;
 
 use super::{Cluster, Member, State};
 use crate::monitoring::alarm;
-use crate::monitoring::words::{can_fail, counted, human, listed, node_name};
+use crate::monitoring::words::{MOVED, can_fail, counted, human, listed, node_name};
 
 const CANNOT_WRITE: &str = "the cluster cannot commit writes";
 
@@ -98,7 +98,7 @@ impl Cluster {
     fn moved(&self) -> Option<Outage> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         let waits: BTreeSet<&str> =
-            reports.filter_map(|report| report.not_ready.strip_prefix("moved: ")).collect();
+            reports.filter_map(|report| report.not_ready.strip_prefix(MOVED)).collect();
         let help = "start all voters, the copies with --moved, and at new addresses with --join HOST:PORT \
                     of another one. To go back, stop the copies, then start the originals. If disks are \
                     lost: holdfast help no-quorum";

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::answer;
+use crate::grpc::status::cause_of;
 use crate::monitoring::schema;
 use crate::request::counters::Counters;
 use crate::web::guard::Refused;
@@ -144,7 +145,7 @@ impl From<Refused> for Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
-        let (info, message) = (status.get_details_error_info(), status.message());
+        let (info, message) = (status.get_details_error_info(), cause_of(&status));
         let Some(info) = info else {
             return match status.code() == Code::Cancelled {
                 true => Error::bad_request(message.to_owned(), "send the request again"),
@@ -155,9 +156,6 @@ impl From<Status> for Error {
         let (status, code, help) = translate(reason, status.code());
         let cause = match reason {
             "TLS_REQUIRED" => "this cluster is secured, and refuses plain text",
-            // Drop the end of the message, because that part is advice for gRPC clients.
-            "OUTCOME_UNKNOWN" | "UNAUTHENTICATED" | "UPGRADE_PENDING" | "LEASE_LOST"
-            | "COMPACTED" => message.rsplit_once("; ").map_or(message, |(cause, _)| cause),
             _ => message,
         };
         let applied = info.metadata.get("applied").map_or("unknown", String::as_str);
@@ -231,11 +229,13 @@ mod tests {
     use tonic_types::ErrorDetails;
 
     use super::*;
+    use crate::grpc::status::advised;
 
     fn translated(code: Code, reason: &str, applied: &str) -> (u16, Value) {
         let metadata = [("applied".to_owned(), applied.to_owned())];
         let details = ErrorDetails::with_error_info(reason, "holdfast", metadata);
-        let Error(parts) = Status::with_error_details(code, "what; advice", details).into();
+        let build = |message: &str| Status::with_error_details(code, message, details);
+        let Error(parts) = advised("what", "wait; then retry", build).into();
         (parts.status.as_u16(), parts.body)
     }
 
