@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_client::stm::{Content, Key, Plan};
 use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened};
 
-use crate::fake::{Action, CLUSTER, Node, OBJECT, SHORT, client, in_time};
+use crate::fake::{Action, CLUSTER, Node, OBJECT, PAUSE, SHORT, client, in_time};
 use crate::scale::HANG;
 
 const OTHER: &str = "0192f0c1-2c5e-7000-8000-000000000002";
@@ -106,7 +106,7 @@ async fn write_that_may_have_reached_the_old_cluster_is_unknown() -> Result<(), 
 #[tokio::test]
 async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::start(1).await;
-    let store = client(&[&node]).stm();
+    let store = client(&[&node]).stm().with_budget(HANG);
     let key = Key::new("counter")?;
     let mut copy = store.usevar(&key).await?;
     copy.set(&1)?;
@@ -114,7 +114,7 @@ async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error
     node.replace(OTHER);
     // Give the new cluster's variable the same version and revision as the copy.
     let write = || Plan::new().put(key.clone(), Content::json(&5).expect("a number"));
-    client(&[&node]).stm().prepare(write()).commit().await?;
+    client(&[&node]).stm().with_budget(HANG).prepare(write()).commit().await?;
     copy.set(&2)?;
     let error = in_time(copy.commit()).await.expect_err("it was read elsewhere");
     assert!(error.to_string().contains(OTHER), "{error}");
@@ -205,6 +205,19 @@ async fn endpoints_of_two_clusters_are_an_error_that_names_both() -> Result<(), 
     };
     in_time(works).await;
     Ok(())
+}
+
+#[tokio::test]
+async fn two_clusters_are_found_though_the_process_stops_during_the_check() {
+    let (one, two) = (Node::start(1).await, Node::start(2).await);
+    two.replace(OTHER);
+    two.script(|_| {
+        // The client runs on this thread too.
+        std::thread::sleep(PAUSE);
+        Action::Grant
+    });
+    let error = client(&[&one, &two]).state().get(OBJECT, "key").await.expect_err("there are two");
+    assert_eq!(refused(&error), Some("TWO_CLUSTERS"), "{error:?}");
 }
 
 #[tokio::test]

@@ -27,8 +27,12 @@ use crate::engine::rpc;
 const WAIT_MIN: Duration = Duration::from_millis(250);
 /// Maximum time to wait for the other endpoints.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The wait is slept in this many steps. If the process is stopped meanwhile, the endpoints lose only one step.
+const WAIT_STEPS: u32 = 5;
 /// The wait for the other endpoints, in round trips: one each for TCP, TLS and the call, and one to spare.
 const ROUND_TRIPS: u32 = 4;
+/// The timeout of the call to another endpoint. It is long, so that only the end of the wait cuts the call short.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A call for the header of its answer. Every release answers it for any credential, without a quorum or a scan.
@@ -68,8 +72,7 @@ impl EndpointCheck {
         let Some((own, address)) = pool.cluster_and_address() else { return Ok(()) };
         let others = pool.configured().into_iter().filter(|other| *other.address() != address);
         let patience = patience(pool.at(&address), wait).shared();
-        let answers =
-            join_all(others.map(|other| ask_for_cluster(other, wait, patience.clone()))).await;
+        let answers = join_all(others.map(|other| ask_for_cluster(other, patience.clone()))).await;
         let (ours, strangers): (Vec<_>, Vec<_>) =
             answers.into_iter().flatten().partition(|(_, cluster)| **cluster == *own);
         if let Some((elsewhere, other)) = strangers.into_iter().next() {
@@ -102,18 +105,20 @@ async fn patience(first: Arc<Endpoint>, wait: Duration) {
         true => tokio::time::timeout(wait, measure).await.ok().flatten(),
         false => None,
     };
-    tokio::time::sleep_until(began + needed.unwrap_or(wait).clamp(WAIT_MIN, wait)).await;
+    let left = needed.unwrap_or(wait).clamp(WAIT_MIN, wait).saturating_sub(began.elapsed());
+    for _ in 0..WAIT_STEPS {
+        tokio::time::sleep(left / WAIT_STEPS).await;
+    }
 }
 
-/// Returns an endpoint's cluster, if the endpoint answers before `patience` completes. Takes at most `wait`.
+/// Returns an endpoint's cluster, if the endpoint answers before `patience` completes.
 async fn ask_for_cluster(
     endpoint: Arc<Endpoint>,
-    wait: Duration,
     patience: impl Future<Output = ()>,
 ) -> Option<(Arc<Endpoint>, String)> {
     let ask = async {
         let connection = endpoint.connection().await.ok()?;
-        let answer = rpc::send(&connection, QUESTION, wait, None).await;
+        let answer = rpc::send(&connection, QUESTION, QUESTION_TIMEOUT, None).await;
         // Drop the connection, because most clients never use it again.
         endpoint.forget(&connection);
         Some(answer.ok()?.header?.cluster_id)

@@ -12,6 +12,7 @@ mod state;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{Shutdown, TcpStream};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -30,8 +31,10 @@ use crate::scale::HANG;
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
 /// The object id that the fake node returns for every `get_object_id` call.
 pub(crate) const OBJECT: i64 = 7;
-/// A short timeout, used when a test expects its call to time out.
-pub(crate) const SHORT: Duration = Duration::from_secs(1);
+/// How long a busy machine may stop a test's process, at any point.
+pub(crate) const PAUSE: Duration = Duration::from_millis(1500);
+/// A timeout or ttl that a test lets expire. It leaves a second for the steps that must come first.
+pub(crate) const SHORT: Duration = PAUSE.saturating_add(Duration::from_secs(1));
 
 /// What a script does with a request.
 #[derive(Clone)]
@@ -169,6 +172,25 @@ impl Node {
         drop(in_time(self.shared.seen.subscribe().wait_for(is_enough)).await);
         self.seen(call)
     }
+
+    /// Runs a call that times out, and lets it make only `count` attempts of `method`. Otherwise a [`PAUSE`] could
+    /// leave an attempt unanswered at the deadline, which rightly makes the outcome of a write unknown.
+    pub(crate) async fn limit_attempts<T>(
+        &self,
+        method: &str,
+        count: usize,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let mut call = pin!(call);
+        let seen = tokio::select! {
+            biased;
+            seen = self.await_seen(method, count) => seen,
+            _ = &mut call => panic!("the call has ended before attempt {count}"),
+        };
+        // A call sends nothing while it is not polled, but its connection still receives the answer.
+        tokio::time::sleep(seen[count - 1].timeout).await;
+        in_time(call).await
+    }
 }
 
 impl Drop for Node {
@@ -267,10 +289,10 @@ pub(crate) fn client_of(endpoints: Vec<String>) -> Client {
 /// A client that soon sends a second attempt if a node does not answer a call.
 pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
     let endpoints = nodes.iter().map(|node| node.address.clone()).collect();
-    Client::connect(ClientConfig { attempt_timeout: SHORT / 2, ..patient(endpoints) })
+    Client::connect(ClientConfig { attempt_timeout: SHORT, ..patient(endpoints) })
 }
 
-fn patient(endpoints: Vec<String>) -> ClientConfig {
+pub(crate) fn patient(endpoints: Vec<String>) -> ClientConfig {
     // A client resends after at most a quarter of `call_timeout`. Use `4 * HANG`, so that it waits a full `HANG`.
     ClientConfig {
         endpoints,
