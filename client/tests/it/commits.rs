@@ -9,7 +9,7 @@ use holdfast_client::stm::{CommitError, Interrupt, Key, TransactError, Value};
 use tonic::Code;
 
 use crate::fake::{Action, Node, SHORT, Seen, client, client_of, closed_address, in_time};
-use crate::scale::{HANG, bound, is_timed};
+use crate::scale::{HANG, bound, is_timed, timed};
 
 const BUDGET: Duration = Duration::from_millis(500);
 
@@ -67,19 +67,21 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let client = client(&[&node]);
     // Open the session first, so that opening does not use up the retry budget.
     client.state().set(1, "key", "value").await?;
-    let mut x = client.stm().with_budget(BUDGET).usevar(&key("x")).await?;
+    // Attempts get four fifths of the budget.
+    let budget = timed(BUDGET, SHORT * 5 / 4);
+    let mut x = client.stm().with_budget(budget).usevar(&key("x")).await?;
     x.set(&7).expect("a number is JSON");
     let began = Instant::now();
-    let error = in_time(x.commit()).await.expect_err("there is no leader");
+    let error = node.limit_attempts("commit", 3, x.commit()).await.expect_err("there is no leader");
     assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}");
     let took = began.elapsed();
-    assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
+    assert!(took >= budget && took < bound(budget + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
     // The node may hold the commit for almost the request's whole timeout, which must therefore be shorter than the
     // client's retry budget. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
     let told = node.seen("commit")[0].timeout;
     assert!(
-        told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
+        told <= budget - Duration::from_millis(20) && (told > budget / 2 || !is_timed()),
         "{told:?}"
     );
     // After `BusyRetry`, committing again sends a new write instead of resending the rejected one.
@@ -88,7 +90,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     assert_eq!(x.version(), 1);
 
     let client = client_of(vec![closed_address()]);
-    let nobody = client.with_timeout(SHORT).stm().usevar(&key("x")).await;
+    let nobody = client.with_timeout(BUDGET).stm().usevar(&key("x")).await;
     assert!(matches!(nobody, Err(Error::Unavailable { .. })));
     Ok(())
 }
@@ -109,7 +111,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
 
     // Other writes continue meanwhile, in a new session.
     node.always(Action::Grant);
-    let mut other = client.stm().usevar(&key("other")).await?;
+    let mut other = client.stm().with_budget(HANG).usevar(&key("other")).await?;
     other.set(&1).expect("JSON");
     in_time(other.commit()).await.expect("nothing is in its way");
 

@@ -1,6 +1,6 @@
 //! Tests which node a client calls. It prefers the leader, and skips nodes that are down, hung or in another cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use holdfast_client::Error;
 use holdfast_proto::v1;
@@ -130,12 +130,18 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
 async fn unavailable_names_endpoints_and_reasons() {
     let (closed, wrong) = (closed_address(), "no address at all".to_owned());
     let client = client_of(vec![closed.clone(), wrong.clone()]);
-    let client = client.with_timeout(Duration::from_millis(300));
+    let client = client.with_timeout(SHORT);
     let begun = Instant::now();
     let error = in_time(client.state().get(1, "key")).await.expect_err("nobody is there");
-    assert!(begun.elapsed() >= Duration::from_millis(300), "it was tried until the deadline");
+    assert!(begun.elapsed() >= SHORT, "it was tried until the deadline");
     let text = error.to_string();
-    assert!(text.starts_with("unavailable: state.get_state got no answer within 0.3"), "{text}");
+    let rest = text.strip_prefix("unavailable: state.get_state got no answer within ");
+    let seconds = rest.and_then(|rest| rest.split_once(" s")?.0.parse::<f64>().ok());
+    // The text rounds to tenths of a second.
+    let possible = SHORT.as_secs_f64()..=begun.elapsed().as_secs_f64() + 0.05;
+    assert!(seconds.is_some_and(|seconds| possible.contains(&seconds)), "{text}");
+    // The deadline may fall into an attempt.
+    let text = text.replace("no answer; before that: ", "");
     assert!(text.contains(&format!("{closed}: Connection refused")), "{text}");
     assert!(text.contains("is not of the form host:port"), "{text}");
     assert!(!error.has_answer());

@@ -11,9 +11,10 @@ use prost::Message as _;
 use tonic::Code;
 use tracing::span;
 
-use crate::fake::{Action, Gate, Node, Seen, client, in_time};
+use crate::fake::{Action, Gate, Node, SHORT, Seen, client, in_time};
 
-const TTL: Duration = Duration::from_secs(2);
+/// The ttl of a lease that must be renewed. A renewal is due after a third of it, which leaves more than [`SHORT`].
+const TTL: Duration = Duration::from_secs(4);
 
 pub(crate) async fn open(client: &Client, ttl: Duration) -> Result<LeaseHolder, Error> {
     match in_time(LeaseHolder::open(client, "master-a", &Instance::random(), ttl)).await? {
@@ -29,7 +30,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     node.on("keep_alive", [Action::Hang]);
     let client = client(&[&node]);
     let begun = Instant::now();
-    let holder = open(&client, TTL).await?;
+    let holder = open(&client, SHORT).await?;
     assert!(holder.is_live());
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
@@ -37,7 +38,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     // The holder starts the TTL before it sends the request. The cluster starts the TTL later, when it grants the
     // lease. Both happen before `open` returns.
     let told = begun.elapsed();
-    assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
+    assert!(told >= SHORT - SHORT / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
     assert!(holder.lost_at() <= BootTime::now());
     Ok(())
@@ -96,7 +97,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");
     assert_eq!(node.seen("claim").len(), 0, "it was not even sent");
     // Wait two more renewal periods.
-    tokio::time::sleep(TTL).await;
+    tokio::time::sleep(TTL * 2 / 3).await;
     assert!(!holder.is_live());
     assert_eq!(holder.lost().await, Loss::Expired);
     assert_eq!(node.seen("keep_alive").len(), sent);
@@ -146,7 +147,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
         _ => Action::Grant,
     });
     let client = client(&[&node]);
-    let holder = open(&client, TTL).await?;
+    let holder = open(&client, SHORT).await?;
     let error = in_time(holder.claim(3)).await.expect_err("it hangs");
     // Whether the call times out or the lease expires first, the claim is reported as unknown, never as granted.
     assert_eq!(error.applied(), Applied::Unknown);
@@ -175,10 +176,10 @@ async fn dropped_holder_renews_no_more() -> Result<(), Error> {
     let holder = open(&client, TTL).await?;
     node.await_seen("keep_alive", 1).await;
     drop(holder);
-    // A renewal that was in flight may still arrive.
-    tokio::time::sleep(TTL / 5).await;
+    // A renewal that was in flight arrives before this read.
+    client.state().get(1, "key").await?;
     let seen = node.seen("keep_alive").len();
-    tokio::time::sleep(TTL).await;
+    tokio::time::sleep(TTL * 2 / 3).await;
     assert_eq!(node.seen("keep_alive").len(), seen);
     Ok(())
 }
@@ -231,7 +232,7 @@ async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Err
     assert_eq!(losses(), 0, "its holder has ended it");
 
     node.on("keep_alive", [Action::Hang]);
-    let holder = open(&client, TTL).await?;
+    let holder = open(&client, SHORT).await?;
     in_time(async {
         while losses() == 0 {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -241,8 +242,8 @@ async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Err
     drop(holder);
     assert_eq!(losses(), 1);
 
-    let holder = open(&client, TTL).await?;
-    std::thread::sleep(TTL);
+    let holder = open(&client, SHORT).await?;
+    std::thread::sleep(SHORT);
     drop(holder);
     assert_eq!(losses(), 2);
     Ok(())

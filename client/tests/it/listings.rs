@@ -2,14 +2,13 @@
 // guarantee: store-operations, unavailable-is-not-missing
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Object, Store};
 use holdfast_proto::v1;
 use tokio::time::Instant;
 
-use crate::fake::{Node, Seen, in_time};
+use crate::fake::{Node, SHORT, Seen, in_time};
 use crate::uploads::{break_streams, cluster, store};
 
 const LIST: &str = "list_stored_objects";
@@ -110,10 +109,9 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
 // guarantee: unavailable-is-not-missing
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_goes_on_nowhere_was_waited_for() {
-    const WAIT: Duration = Duration::from_secs(1);
     let (node, patient) = cluster().await;
     let all = fill(&patient).await;
-    let store = store(&node.address, WAIT);
+    let store = store(&node.address, SHORT);
     break_streams(&node, LIST, &[2]);
     let mut records = store.records(Filter::default());
     let first = in_time(records.next()).await.expect("a record").expect("it is listed");
@@ -123,7 +121,7 @@ async fn listing_that_goes_on_nowhere_was_waited_for() {
     let error = in_time(records.try_collect::<Vec<_>>()).await.expect_err("nobody is there");
     let took = began.elapsed();
     assert!(
-        matches!(error, Error::Unavailable { waited, .. } if (WAIT..=took).contains(&waited)),
+        matches!(error, Error::Unavailable { waited, .. } if (SHORT..=took).contains(&waited)),
         "after {took:?}: {error:?}"
     );
 }

@@ -40,8 +40,9 @@ async fn silence_does_not_hide_what_was_said_before() {
 async fn definite_answers_until_the_deadline_are_not_applied() {
     let node = Node::start(1).await;
     node.on("set_state", [node.no_leader()]);
-    let client = client(&[&node]).with_timeout(SHORT);
-    let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no leader");
+    let state = client(&[&node]).with_timeout(SHORT).state();
+    let write = node.limit_attempts("set_state", 3, state.set(1, "key", "value"));
+    let error = write.await.expect_err("no leader");
     assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
     assert_eq!(error.applied(), Applied::No);
     assert!(error.has_answer());
@@ -58,7 +59,7 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
 async fn late_no_is_not_followed_by_another_attempt() {
     let (node, gate) = (Node::start(1).await, Gate::default());
     node.on("set_state", [gate.then(node.no_leader())]);
-    let state = client(&[&node]).with_timeout(Duration::from_millis(1500)).state();
+    let state = client(&[&node]).with_timeout(SHORT).state();
     let hold = async {
         let told = node.await_seen("set_state", 1).await[0].timeout;
         tokio::time::sleep(told - Duration::from_millis(90)).await;
@@ -73,13 +74,15 @@ async fn late_no_is_not_followed_by_another_attempt() {
 // guarantee: three-outcomes
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {
-    for code in [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal] {
+    let check = async |code| {
         let node = Node::start(1).await;
         node.on("set_state", [Action::Fail(tonic::Status::new(code, "from a proxy"))]);
         let client = client(&[&node]).with_timeout(SHORT);
         let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no answer");
         assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{code:?}: {error:?}");
-    }
+    };
+    let codes = [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal];
+    futures::future::join_all(codes.map(check)).await;
 }
 
 // guarantee: three-outcomes
@@ -163,8 +166,10 @@ async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(
 async fn answer_to_the_first_attempt_alone_leaves_the_outcome_open() {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
     let gate = hedged(&one, &two, Action::Hang);
-    let client = hedging_client(&[&one, &two]).with_timeout(2 * SHORT);
-    let state = client.state();
+    let client = client(&[&one, &two]);
+    // Open the session first, so that only the write can have a second attempt. It comes after a quarter of the timeout.
+    client.state().get_object_id("name", "class").await.expect("it is answered");
+    let state = client.with_timeout(SHORT * 4 / 3).state();
     let (result, _) = tokio::join!(in_time(state.set(1, "key", "value")), async {
         two.await_seen("set_state", 1).await;
         gate.open();

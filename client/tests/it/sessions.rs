@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_client::Error;
 use tokio::task::JoinSet;
 
-use crate::fake::{Action, Gate, Node, Seen, client, in_time};
+use crate::fake::{Action, Gate, Node, SHORT, Seen, client, in_time};
 
 // guarantee: exactly-once
 #[tokio::test]
@@ -58,12 +58,12 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
 #[tokio::test]
 async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     let node = Node::start(1).await;
-    node.state().session_idle_ms = 4000;
-    let client = client(&[&node]).with_timeout(Duration::from_secs(30));
+    node.state().session_idle_ms = 40_000;
+    let client = client(&[&node]).with_timeout(Duration::from_secs(300));
     in_time(client.state().set(1, "key", "value")).await?;
     let timeout = node.seen("set_state")[0].timeout;
-    assert!(timeout <= Duration::from_secs(2), "{timeout:?}");
-    assert!(node.seen("open_session")[0].timeout > Duration::from_secs(20));
+    assert!(timeout <= Duration::from_secs(20), "{timeout:?}");
+    assert!(node.seen("open_session")[0].timeout > Duration::from_secs(200));
     Ok(())
 }
 
@@ -72,10 +72,10 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
     // Once a session has been unused for half its idle timeout, the client opens a new session for the next write.
-    node.state().session_idle_ms = 2000;
+    node.state().session_idle_ms = u64::try_from(2 * SHORT.as_millis()).expect("it is short");
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::time::sleep(SHORT).await;
     in_time(client.state().set(1, "key", "second")).await?;
     let numbers: Vec<_> = node.seen("set_state").iter().map(Seen::number).collect();
     assert_eq!(numbers[..2], [(100, 1), (101, 1)]);

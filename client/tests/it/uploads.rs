@@ -9,7 +9,7 @@ use holdfast_client::{Applied, ClientConfig};
 use holdfast_proto::v1;
 use tonic::{Code, Status};
 
-use crate::fake::{Action, Node, SHORT, Seen, closed_address, in_time};
+use crate::fake::{Action, Node, SHORT, Seen, closed_address, in_time, patient};
 use crate::persistence::contract;
 use crate::scale::HANG;
 
@@ -24,7 +24,7 @@ pub(crate) async fn cluster() -> (Node, ClusterStore) {
 }
 
 pub(crate) fn store(address: &str, wait: Duration) -> ClusterStore {
-    ClusterStore::new(ClientConfig { call_timeout: wait, ..ClientConfig::new([address]) })
+    ClusterStore::new(ClientConfig { call_timeout: wait, ..patient(vec![address.to_owned()]) })
 }
 
 /// Makes the next response streams of method `call` break. Stream `i` breaks after `parts[i]` messages.

@@ -50,7 +50,7 @@ async fn every_script_ends_in_its_outcome() -> Result<(), serde_json::Error> {
         serde_json::from_str(include_str!("../../../proto/vectors/outcomes.json"))?;
     assert!(!scripts.is_empty());
     let runs = scripts.into_iter().map(|script| run(script, &statuses));
-    futures::stream::iter(runs).for_each_concurrent(3, |run| run).await;
+    futures::stream::iter(runs).for_each_concurrent(10, |run| run).await;
     Ok(())
 }
 
@@ -67,6 +67,9 @@ async fn run(script: Script, statuses: &BTreeMap<String, Said>) {
     node.on(method, actions);
     let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| HANG)).state();
     let error = match call.as_str() {
+        "write" if copies.is_none() && outcome == "not applied" => {
+            node.limit_attempts(method, fates.len() + 1, state.set(1, "key", "value")).await.err()
+        }
         "write" => state.set(1, "key", "value").await.err(),
         _ => state.get(1, "key").await.err(),
     };

@@ -17,7 +17,7 @@ fn lock_and_object() -> Action {
 async fn stream_continues_after_an_outage_and_ends_after_a_refusal() -> Result<(), Error> {
     let node = Node::start(1).await;
     node.on("watch", [lock_and_object(), node.no_leader()]);
-    let client = client(&[&node]).with_timeout(2 * SHORT);
+    let client = client(&[&node]).with_timeout(SHORT);
     let mut changes = client.watch(WatchOptions::default()).await?.into_stream();
     assert_eq!(changes.try_next().await?.map(|change| change.revision), Some(2));
     node.cut();
