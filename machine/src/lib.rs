@@ -62,7 +62,7 @@ pub use base::rows::{Change, State};
 pub use base::thousands::grouped;
 pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
 pub use base::{Bytes, digest, level, limits, owners};
-pub use connectors::ownership::{changesources, locks, masters};
+pub use connectors::ownership::{changesources, locks, masters, moves};
 /// The old name of [`values`], for programs written against release 0.1.0.
 #[doc(hidden)]
 pub use connectors::values as state;

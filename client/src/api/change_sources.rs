@@ -19,7 +19,7 @@ use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
 #[derive(Debug, Clone)]
 pub struct ChangeSources {
-    client: Client,
+    pub(super) client: Client,
 }
 
 /// A change source.

@@ -6,6 +6,7 @@
 //!   `clean_up` undoes a request that was cancelled, and asks `groups` which change sources share its queue.
 //!   `exit` makes the last call when a runtime shuts down.
 //! - A claim: `held_claim` is the handle, `audit` notices a move, and `release` frees the claim.
+//!   `move_listener` lets a move wait for the owner.
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
 //! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
 
@@ -22,6 +23,7 @@ mod held_claim;
 mod held_lock;
 mod holder;
 mod lock_request;
+mod move_listener;
 mod named_lock;
 mod queue;
 mod release;
@@ -33,4 +35,5 @@ pub use held_claim::HeldClaim;
 pub use held_lock::HeldLock;
 pub use holder::{LeaseHolder, Opened};
 pub use lock_request::UNLIMITED;
+pub use move_listener::MoveListener;
 pub use named_lock::NamedLock;

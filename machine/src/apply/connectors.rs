@@ -20,7 +20,7 @@ use crate::base::refusal::Refusal;
 use crate::base::rows::Change;
 use crate::base::table::{Described, Txn, View};
 use crate::base::{level, removing};
-use crate::connectors::ownership::{changesources, locks, masters};
+use crate::connectors::ownership::{changesources, locks, masters, moves};
 use crate::connectors::values::{self, creators};
 use crate::connectors::{backups, fenced, keyed, objects, removal, stm, trust};
 
@@ -55,6 +55,8 @@ connectors! {
     13 Keyed(keyed), keeps rows;
     /// The removal of objects, change sources, masters and namespaces.
     14 Removal(removal), keeps rows;
+    /// Planned moves of change sources.
+    15 Moves(moves), keeps rows, reports Move;
 }
 
 impl Command {
@@ -99,6 +101,7 @@ impl Command {
             Command::Session(_)
             | Command::Level(_)
             | Command::Fenced(_)
+            | Command::Moves(_)
             | Command::Backups(_)
             | Command::Trust(_) => None,
         }

@@ -152,7 +152,7 @@ fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
         0x30 => (Content::Masters, Start::Namespace, 1),
         0x31 => (Content::Masters, Start::Namespace, 0),
         0x40 => (Content::ChangeSources, Start::Namespace, 1),
-        0x41..=0x43 | 0x46 => (Content::ChangeSources, Start::Namespace, 0),
+        0x41..=0x43 | 0x46 | 0x48 => (Content::ChangeSources, Start::Namespace, 0),
         0x50 => (Content::Variables, Start::Namespace, 1),
         STORED_OBJECT => (Content::StoredObjects, Start::Namespace, 1),
         0x70 => (Content::Locks, Start::Namespace, 1),

@@ -17,6 +17,7 @@
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
 //! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
+//! | 6 | planned [`moves`](crate::moves) of change sources |
 //!
 //! # Invariants
 //!
@@ -52,8 +53,10 @@ pub const KEYS: u32 = 4;
 pub const SEEDS: u32 = 4;
 /// The first level at which objects, change sources, masters and namespaces can be removed.
 pub const REMOVAL: u32 = 5;
+/// The first level at which a move of a change source can wait for its owner.
+pub const MOVES: u32 = 6;
 /// The highest level that this build can read and apply.
-pub const KNOWN: u32 = 5;
+pub const KNOWN: u32 = 6;
 
 /// A command that changes the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

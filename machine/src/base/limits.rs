@@ -24,6 +24,8 @@ pub const CLAIMS_PER_MASTER_MAX: u32 = 10_000;
 
 /// Maximum number of waiters for one change source or lock, so that a single read can list all waiters.
 pub const WAITERS_PER_SOURCE_MAX: u64 = 1000;
+/// The longest time that a move gives an owner to stop, in milliseconds: as long as the longest lease.
+pub const MOVE_WAIT_MS_MAX: u64 = LEASE_TTL_MS_MAX;
 /// Maximum number of change sources that one lease waits for. An ending lease leaves all its queues in one step.
 pub const PLACES_PER_LEASE_MAX: u64 = 4096;
 /// Maximum number of change sources in one group. All members change their owner in one step.

@@ -28,6 +28,7 @@ pub(crate) fn all() -> Frozen {
         trust(),
         super::keyed::commands(),
         removal(),
+        moves(),
     ]
     .concat()
 }
@@ -42,6 +43,15 @@ fn removal() -> Frozen {
         (remove(Target::Master(6)), "0e016e020c"),
         (remove(Target::Namespace), "0e016e03"),
     ]
+}
+
+/// Since feature level 6.
+fn moves() -> Frozen {
+    use holdfast_machine::moves::Command as C;
+    let (changesource, lease) = (2, 3);
+    let begin = C::Begin { namespace: ns(), changesource, lease, wait_ms: 5 };
+    let answer = C::Answer { namespace: ns(), changesource, lease, token: 6, has_killed: true };
+    vec![(Command::Moves(begin), "0f00016e040305"), (Command::Moves(answer), "0f01016e04030601")]
 }
 
 fn ns() -> String {

@@ -113,6 +113,7 @@ fn every_connector_has_its_bytes() {
         Command::Trust(_) => 12,
         Command::Keyed(_) => 13,
         Command::Removal(_) => 14,
+        Command::Moves(_) => 15,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -130,12 +131,13 @@ fn every_connector_has_its_bytes() {
         Reply::Trust(_) => 12,
         Reply::Keyed(_) => 13,
         Reply::Removal(_) => 14,
+        Reply::Moves(_) => 15,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..15));
-    assert_eq!(replies, Vec::from_iter(0..15));
+    assert_eq!(commands, Vec::from_iter(0..16));
+    assert_eq!(replies, Vec::from_iter(0..16));
 }

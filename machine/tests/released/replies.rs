@@ -30,6 +30,11 @@ pub(crate) fn all() -> Frozen {
         super::keyed::replies(),
         // Since feature level 5.
         vec![(Reply::Removal(holdfast_machine::removal::Reply { is_complete: true }), "0e01")],
+        // Since feature level 6.
+        vec![
+            (Reply::Moves(holdfast_machine::moves::Reply::Begun(Some(6))), "0f000106"),
+            (Reply::Moves(holdfast_machine::moves::Reply::Answered(None)), "0f0100"),
+        ],
     ]
     .concat()
 }

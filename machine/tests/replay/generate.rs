@@ -172,6 +172,7 @@ impl Generator {
             | Reply::Trust(_)
             | Reply::Keyed(_)
             | Reply::Removal(_)
+            | Reply::Moves(_)
             | Reply::Fenced(_) => {}
         }
     }

@@ -9,7 +9,7 @@ use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::locks::{self, Requester, Slots, Want};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
 use holdfast_machine::{
-    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, removal,
+    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, moves, removal,
     sessions, stm, values,
 };
 
@@ -57,7 +57,7 @@ impl Args {
         self.key("ns").unwrap_or("default").to_owned()
     }
 
-    fn parse<T: FromStr<Err: Error + 'static>>(&self, place: usize) -> Result<T> {
+    pub(crate) fn parse<T: FromStr<Err: Error + 'static>>(&self, place: usize) -> Result<T> {
         Ok(self.at(place)?.parse()?)
     }
 
@@ -115,6 +115,7 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
         "lease_ids" | "save" | "remove" | "upload" | "stage_chunk" | "stage" | "commit_upload"
         | "abandon_upload" => Command::Objects(stored(name, args)?),
         "drop" => Command::Removal(removal::Command { namespace, target: target(args)? }),
+        "move" | "answer" => Command::Moves(planned_move(name, args)?),
         "transact" => Command::Stm(transaction(args)?),
         "ask" | "keep_creating" | "abandon" => Command::Creators(creation(name, args)?),
         "master" | "set_active" | "lease" | "keep_alive" | "keep_within_grace" | "close_lease"
@@ -223,6 +224,16 @@ fn change_source(name: &str, args: &Args) -> Result<changesources::Command> {
         "await" => C::Await { namespace, changesource, lease: args.parse(1)? },
         "group" => C::SetGroup { namespace, changesource, group: args.optional(1)? },
         _ => C::StopAwaiting { namespace, changesource, lease: args.parse(1)? },
+    })
+}
+
+fn planned_move(name: &str, args: &Args) -> Result<moves::Command> {
+    use moves::Command as C;
+    let (namespace, changesource, lease) = (args.namespace(), args.parse(0)?, args.parse(1)?);
+    let has_killed = args.key("killed").is_some();
+    Ok(match name {
+        "move" => C::Begin { namespace, changesource, lease, wait_ms: args.parse(2)? },
+        _ => C::Answer { namespace, changesource, lease, token: args.parse(2)?, has_killed },
     })
 }
 

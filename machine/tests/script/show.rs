@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use holdfast_machine::{
     BodyChange, Bytes, Change, Command, Reply, Request, Response, State, changesources, creators,
-    fenced, inspect, masters, objects, stm, values,
+    fenced, inspect, masters, moves, objects, stm, values,
 };
 
 use super::{Result, parse};
@@ -86,6 +86,7 @@ pub(super) fn response(response: &Response) -> String {
             format!("{:?}{}", reply.outcome, if reply.is_repeat { " again" } else { "" })
         }
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
+        Ok(Reply::Moves(reply)) => format!("{reply:?}"),
         Ok(Reply::Removal(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
         Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),
@@ -222,6 +223,23 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
         }
         "lock" => out += &lock(state, &namespace, args.at(0)?)?,
         "level" => writeln!(out, "{}", state.header().level)?,
+        _ => return move_query(state, command),
+    }
+    Ok(Some(out))
+}
+
+/// The output of a read command for planned moves.
+fn move_query(state: &State, command: &goldenscript::Command) -> Result<Option<String>> {
+    let args = parse::Args::new(command, 1);
+    let (namespace, mut out) = (args.namespace(), String::new());
+    match command.name.as_str() {
+        "waiting" => {
+            writeln!(out, "{:?}", changesources::waiting(state, &namespace, args.parse(0)?)?)?;
+        }
+        "progress" => {
+            let from = changesources::Fence { changesource: args.parse(0)?, token: args.parse(1)? };
+            writeln!(out, "{:?}", moves::progress(state, &namespace, from, args.parse(2)?)?)?;
+        }
         _ => return stored_query(state, command),
     }
     Ok(Some(out))

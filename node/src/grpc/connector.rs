@@ -1,8 +1,8 @@
 //! Maps each connector's command type to its reply type, so that services need not match on all kinds of replies.
 
 use holdfast_machine::{
-    Command, Reply, backups, changesources, creators, import, keyed, locks, masters, objects,
-    removal, sessions, stm, trust, values,
+    Command, Reply, backups, changesources, creators, import, keyed, locks, masters, moves,
+    objects, removal, sessions, stm, trust, values,
 };
 use tonic::Status;
 
@@ -55,5 +55,5 @@ macro_rules! connectors {
 connectors! {
     Session(sessions), State(values), Masters(masters), ChangeSources(changesources),
     Creators(creators), Import(import), Objects(objects), Stm(stm), Locks(locks),
-    Backups(backups), Trust(trust), Keyed(keyed), Removal(removal),
+    Backups(backups), Trust(trust), Keyed(keyed), Removal(removal), Moves(moves),
 }

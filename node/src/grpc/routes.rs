@@ -25,6 +25,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::state_server::StateServer::new(services()))
         .add_service(v1::masters_server::MastersServer::new(services()))
         .add_service(v1::change_sources_server::ChangeSourcesServer::new(services()))
+        .add_service(v1::moves_server::MovesServer::new(services()))
         .add_service(v1::locks_server::LocksServer::new(services()))
         .add_service(v1::backups_server::BackupsServer::new(services()))
         .add_service(v1::cluster_server::ClusterServer::new(services()))

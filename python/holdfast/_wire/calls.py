@@ -48,6 +48,11 @@ KEEP_ALIVE = Call("Masters", "KeepAlive", masters_pb2.KeepAliveRequest, masters_
 CLOSE_LEASE = Call("Masters", "CloseLease", masters_pb2.CloseLeaseRequest, masters_pb2.CloseLeaseResponse)
 ATTACH_LEASE = ExchangeCall("Masters", "AttachLease", masters_pb2.AttachLeaseRequest, masters_pb2.AttachLeaseResponse)
 
+from holdfast._wire import moves_pb2
+BEGIN_MOVE = Call("Moves", "BeginMove", moves_pb2.BeginMoveRequest, moves_pb2.BeginMoveResponse)
+GET_MOVE = Call("Moves", "GetMove", moves_pb2.GetMoveRequest, moves_pb2.GetMoveResponse)
+ANSWER_MOVES = Call("Moves", "AnswerMoves", moves_pb2.AnswerMovesRequest, moves_pb2.AnswerMovesResponse)
+
 from holdfast._wire import objects_pb2
 LEASE_IDS = Call("Objects", "LeaseIds", objects_pb2.LeaseIdsRequest, objects_pb2.LeaseIdsResponse)
 SAVE_OBJECTS = Call("Objects", "SaveObjects", objects_pb2.SaveObjectsRequest, objects_pb2.SaveObjectsResponse)

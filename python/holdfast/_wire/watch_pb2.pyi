@@ -19,20 +19,22 @@ class WatchRequest(_message.Message):
     def __init__(self, namespace: _Optional[str] = ..., from_revision: _Optional[int] = ..., filters: _Optional[_Iterable[_Union[WatchFilter, _Mapping[str, _Any]]]] = ..., progress_ms: _Optional[int] = ...) -> None: ...
 
 class WatchFilter(_message.Message):
-    __slots__ = ("state", "masters", "changesources", "stored_objects", "variables", "locks")
+    __slots__ = ("state", "masters", "changesources", "stored_objects", "variables", "locks", "moves")
     STATE_FIELD_NUMBER: _ClassVar[int]
     MASTERS_FIELD_NUMBER: _ClassVar[int]
     CHANGESOURCES_FIELD_NUMBER: _ClassVar[int]
     STORED_OBJECTS_FIELD_NUMBER: _ClassVar[int]
     VARIABLES_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
+    MOVES_FIELD_NUMBER: _ClassVar[int]
     state: StateFilter
     masters: MasterFilter
     changesources: ChangeSourceFilter
     stored_objects: StoredObjectFilter
     variables: VariableFilter
     locks: LockFilter
-    def __init__(self, state: _Optional[_Union[StateFilter, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[MasterFilter, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[ChangeSourceFilter, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[StoredObjectFilter, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[VariableFilter, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[LockFilter, _Mapping[str, _Any]]] = ...) -> None: ...
+    moves: MoveFilter
+    def __init__(self, state: _Optional[_Union[StateFilter, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[MasterFilter, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[ChangeSourceFilter, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[StoredObjectFilter, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[VariableFilter, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[LockFilter, _Mapping[str, _Any]]] = ..., moves: _Optional[_Union[MoveFilter, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class StateFilter(_message.Message):
     __slots__ = ("object_id", "name_prefix")
@@ -74,6 +76,12 @@ class LockFilter(_message.Message):
     lease_id: int
     def __init__(self, name: _Optional[str] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
+class MoveFilter(_message.Message):
+    __slots__ = ("token",)
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    def __init__(self, token: _Optional[int] = ...) -> None: ...
+
 class WatchResponse(_message.Message):
     __slots__ = ("header", "events")
     HEADER_FIELD_NUMBER: _ClassVar[int]
@@ -83,7 +91,7 @@ class WatchResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., events: _Optional[_Iterable[_Union[WatchEvent, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class WatchEvent(_message.Message):
-    __slots__ = ("revision", "object_created", "state_put", "state_deleted", "master_changed", "changesource_changed", "creator_changed", "stored_object_changed", "variable_changed", "lock_changed")
+    __slots__ = ("revision", "object_created", "state_put", "state_deleted", "master_changed", "changesource_changed", "creator_changed", "stored_object_changed", "variable_changed", "lock_changed", "move_changed")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     OBJECT_CREATED_FIELD_NUMBER: _ClassVar[int]
     STATE_PUT_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +102,7 @@ class WatchEvent(_message.Message):
     STORED_OBJECT_CHANGED_FIELD_NUMBER: _ClassVar[int]
     VARIABLE_CHANGED_FIELD_NUMBER: _ClassVar[int]
     LOCK_CHANGED_FIELD_NUMBER: _ClassVar[int]
+    MOVE_CHANGED_FIELD_NUMBER: _ClassVar[int]
     revision: int
     object_created: ObjectCreated
     state_put: StatePut
@@ -104,7 +113,8 @@ class WatchEvent(_message.Message):
     stored_object_changed: StoredObjectChanged
     variable_changed: VariableChanged
     lock_changed: LockChanged
-    def __init__(self, revision: _Optional[int] = ..., object_created: _Optional[_Union[ObjectCreated, _Mapping[str, _Any]]] = ..., state_put: _Optional[_Union[StatePut, _Mapping[str, _Any]]] = ..., state_deleted: _Optional[_Union[StateDeleted, _Mapping[str, _Any]]] = ..., master_changed: _Optional[_Union[MasterChanged, _Mapping[str, _Any]]] = ..., changesource_changed: _Optional[_Union[ChangeSourceChanged, _Mapping[str, _Any]]] = ..., creator_changed: _Optional[_Union[CreatorChanged, _Mapping[str, _Any]]] = ..., stored_object_changed: _Optional[_Union[StoredObjectChanged, _Mapping[str, _Any]]] = ..., variable_changed: _Optional[_Union[VariableChanged, _Mapping[str, _Any]]] = ..., lock_changed: _Optional[_Union[LockChanged, _Mapping[str, _Any]]] = ...) -> None: ...
+    move_changed: MoveChanged
+    def __init__(self, revision: _Optional[int] = ..., object_created: _Optional[_Union[ObjectCreated, _Mapping[str, _Any]]] = ..., state_put: _Optional[_Union[StatePut, _Mapping[str, _Any]]] = ..., state_deleted: _Optional[_Union[StateDeleted, _Mapping[str, _Any]]] = ..., master_changed: _Optional[_Union[MasterChanged, _Mapping[str, _Any]]] = ..., changesource_changed: _Optional[_Union[ChangeSourceChanged, _Mapping[str, _Any]]] = ..., creator_changed: _Optional[_Union[CreatorChanged, _Mapping[str, _Any]]] = ..., stored_object_changed: _Optional[_Union[StoredObjectChanged, _Mapping[str, _Any]]] = ..., variable_changed: _Optional[_Union[VariableChanged, _Mapping[str, _Any]]] = ..., lock_changed: _Optional[_Union[LockChanged, _Mapping[str, _Any]]] = ..., move_changed: _Optional[_Union[MoveChanged, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class ObjectCreated(_message.Message):
     __slots__ = ("object_id", "name", "class_name")
@@ -201,3 +211,9 @@ class LockChanged(_message.Message):
     lease_id: int
     token: int
     def __init__(self, name: _Optional[str] = ..., slot: _Optional[int] = ..., lease_id: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
+
+class MoveChanged(_message.Message):
+    __slots__ = ("token",)
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    def __init__(self, token: _Optional[int] = ...) -> None: ...

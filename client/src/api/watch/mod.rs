@@ -87,7 +87,7 @@ impl Watch {
     }
 
     /// Opens the watch. Every change that is acknowledged after this function returns will be delivered.
-    async fn open(
+    pub(crate) async fn open(
         client: Client,
         filters: Vec<proto::WatchFilter>,
         from_revision: Option<u64>,

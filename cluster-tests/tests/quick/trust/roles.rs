@@ -17,13 +17,13 @@ const OF_ALL: &str =
     "Status GetHealth ListMembers ListNamespaces GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 /// The read-only calls. `Commit` is among them because the test sends an empty commit, which writes nothing.
-const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource \
+const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource GetMove \
     ListRemovedObjects ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \
     EditState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \
     StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects \
-    RemoveObject RemoveChangeSource RemoveMaster";
+    RemoveObject RemoveChangeSource RemoveMaster BeginMove AnswerMoves";
 
 /// Maps each gRPC method in the protobuf definitions to whether it is unary.
 fn calls() -> std::collections::BTreeMap<&'static str, bool> {
@@ -160,6 +160,7 @@ async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<(
         "v1.ChangeSources/Claim" ClaimRequest { lease_id: lease_id }
         "v1.ChangeSources/AwaitClaim" AwaitClaimRequest { lease_id: lease_id }
         "v1.ChangeSources/StopAwaiting" StopAwaitingRequest { lease_id: lease_id }
+        "v1.Moves/AnswerMoves" AnswerMovesRequest { lease_id: lease_id }
         "v1.Locks/Acquire" AcquireRequest { lease_id: lease_id }
         "v1.Locks/StopWaiting" StopWaitingRequest { lease_id: lease_id }
         "v1.Locks/ReleaseLock" ReleaseLockRequest { name: name(), token: grant.token }

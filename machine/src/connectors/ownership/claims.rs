@@ -21,7 +21,7 @@ use crate::base::limits;
 use crate::base::plant;
 use crate::base::refusal::Refusal;
 use crate::base::table::{Described, Table, Txn, Value, View};
-use crate::connectors::ownership::{groups, masters, queues};
+use crate::connectors::ownership::{groups, masters, move_rows, queues};
 
 /// Change sources by namespace and id.
 pub(crate) const SOURCES: Table<(String, i64), Record> = Table::new(0x40, "change source");
@@ -219,6 +219,7 @@ pub(crate) fn remove(
     claim: Option<Claim>,
 ) -> Result<(), Fault> {
     SOURCES.delete(txn, (namespace, changesource));
+    move_rows::MOVES.delete(txn, (namespace, changesource));
     let Some(Claim { master, .. }) = claim else { return Ok(()) };
     OWNED.delete(txn, (namespace, master, changesource));
     let owner = masters::record(txn.view(), namespace, master)?;

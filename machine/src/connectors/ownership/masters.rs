@@ -35,7 +35,7 @@ use crate::base::refusal::{Field, Refusal, check_id, check_name};
 use crate::base::rows::State;
 use crate::base::table::{self, Counter, Described, Table, Txn, Value, View};
 use crate::connectors::ownership::leases::{self, Instance, Lease};
-use crate::connectors::ownership::{claims, locks, queues};
+use crate::connectors::ownership::{claims, locks, move_rows, queues};
 
 /// Masters by namespace and id.
 pub(crate) const MASTERS: Table<(String, i64), Record> = Table::new(0x30, "master");
@@ -420,6 +420,7 @@ fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u
         let lease = leases::named(txn.view(), id)?;
         leases::remove(txn, id, &lease);
         queues::SOURCES.leave_all(txn, namespace, id)?;
+        move_rows::CONFIRMED.delete(txn, id);
         locks::free_all(txn, namespace, id)?;
         last_active_ms = lease.renewed_wall_ms;
     }

@@ -6,5 +6,7 @@ pub(crate) mod groups;
 pub(crate) mod leases;
 pub mod locks;
 pub mod masters;
+pub(crate) mod move_rows;
+pub mod moves;
 pub(crate) mod queues;
 pub(crate) mod withheld;

@@ -55,7 +55,7 @@ pub(crate) struct Queues<K> {
     pub(crate) too_many_places: fn(u64, u64, u64) -> Refusal,
 }
 
-/// One waiter's row in a queue. It is never modified.
+/// One waiter's row in a queue. Only a move changes it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) lease: u64,
@@ -113,6 +113,28 @@ where
         self.places.put(txn, (namespace, thing, ticket), &Place { lease })?;
         self.tickets.put(txn, (lease, thing), &ticket)?;
         Ok(ticket)
+    }
+
+    /// Puts a lease that waits in this queue first. Each waiter ahead of it takes the ticket of the next one.
+    pub(crate) fn put_first(
+        &self,
+        txn: &mut Txn<'_>,
+        namespace: &str,
+        thing: &K,
+        lease: u64,
+    ) -> Result<(), Fault> {
+        let places: Vec<_> =
+            self.places.scan(txn.view(), (namespace, thing)).collect::<Result<_, _>>()?;
+        let mut next = lease;
+        for ((_, _, ticket), displaced) in places {
+            self.places.put(txn, (namespace, thing, ticket), &Place { lease: next })?;
+            self.tickets.put(txn, (next, thing), &ticket)?;
+            if displaced.lease == lease {
+                break;
+            }
+            next = displaced.lease;
+        }
+        Ok(())
     }
 
     pub(crate) fn length(&self, view: View<'_>, namespace: &str, thing: &K) -> u64 {

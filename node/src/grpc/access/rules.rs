@@ -84,7 +84,7 @@ streams! {
 
 rules! { r:
     GetStateRequest, GetStateManyRequest, ListObjectsRequest, ListStateRequest, ExportRequest,
-    ListRemovedObjectsRequest,
+    ListRemovedObjectsRequest, GetMoveRequest,
     GetMasterRequest, ListMastersRequest, GetChangeSourceRequest, ListChangeSourcesRequest,
     GetLockRequest, ListLocksRequest, GetVariablesRequest, ListVariablesRequest,
     LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest
@@ -100,7 +100,7 @@ rules! { r:
     CreateStateRequest => write(&r.namespace, r.context).own(Creation, r.token());
     KeepCreatingRequest, AbandonCreatingRequest
         => write(&r.namespace, r.context).own(Creation, r.token);
-    KeepAliveRequest, StopAwaitingRequest, StopWaitingRequest
+    KeepAliveRequest, StopAwaitingRequest, StopWaitingRequest, AnswerMovesRequest
         => write(&r.namespace, r.context).own(Lease, r.lease_id);
     CommitUploadRequest, AbandonUploadRequest
         => write(&r.namespace, r.context).own(Upload, r.upload_id);
@@ -109,7 +109,7 @@ rules! { r:
         .own(Lease, r.lease_id)
         .audit(format!(" for change source {}", r.changesource_id));
     // No ownership check: Buildbot lets any master free a change source, or make another master inactive.
-    SetChangeSourceMasterRequest, ReleaseRequest => write(&r.namespace, r.context)
+    SetChangeSourceMasterRequest, ReleaseRequest, BeginMoveRequest => write(&r.namespace, r.context)
         .audit(format!(" for change source {}", r.changesource_id));
     SetMasterStateRequest => Rule {
         audit: (!r.active).then(|| format!(" to make master {} inactive", r.master_id)),

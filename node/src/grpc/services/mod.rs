@@ -23,6 +23,7 @@ pub(super) mod health;
 pub(crate) mod join;
 mod locks;
 mod masters;
+mod moves;
 mod objects;
 mod pipeline;
 pub(super) mod reflection;
@@ -45,9 +46,10 @@ use tonic::{Request, Response};
 // Import each service's module under the name of the corresponding generated module.
 use self::{
     backups as backups_server, changesources as change_sources_server, cluster as cluster_server,
-    locks as locks_server, masters as masters_server, objects as objects_server,
-    pipeline as pipeline_server, removal as removal_server, seeds as seeds_server,
-    state as state_server, stm as stm_server, trust as trust_server, watch as watch_server,
+    locks as locks_server, masters as masters_server, moves as moves_server,
+    objects as objects_server, pipeline as pipeline_server, removal as removal_server,
+    seeds as seeds_server, state as state_server, stm as stm_server, trust as trust_server,
+    watch as watch_server,
 };
 use super::access::guard::guarded;
 use super::call::{Call, Result};

@@ -145,7 +145,7 @@ impl Watcher {
     }
 }
 
-/// Converts a request's protobuf filters. An empty list selects all events of the namespace except lock events.
+/// Converts a request's protobuf filters. An empty list selects all events of the namespace except locks and moves.
 fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Filter>, String> {
     use v1::watch_filter::What;
     if filters.is_empty() {
@@ -163,6 +163,7 @@ fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Fi
             What::StoredObjects(it) => (Kind::StoredObject, it.object_id, Vec::new()),
             What::Variables(it) => (Kind::Variable, 0, it.key_prefix),
             What::Locks(it) => (Kind::Lock, it.lease_id, it.name.into()),
+            What::Moves(it) => (Kind::Move, it.token, Vec::new()),
         };
         Some(Filter { namespace: Arc::clone(namespace), kind, id, name })
     };
@@ -217,6 +218,7 @@ fn to_wire(revision: u64, event: &Event) -> Option<v1::WatchEvent> {
             let slot = u32::try_from(slot).unwrap_or(u32::MAX);
             Wire::LockChanged(v1::LockChanged { name, slot, lease_id, token })
         }
+        Event::Move(event) => Wire::MoveChanged(v1::MoveChanged { token: event.token }),
         Event::Removed(_) => return None,
     };
     Some(v1::WatchEvent { revision, event: Some(event) })

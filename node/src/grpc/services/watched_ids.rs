@@ -25,7 +25,9 @@ impl WatchedIds {
                 Kind::State => Id::Object(id),
                 Kind::Master => Id::Master(id),
                 Kind::ChangeSource => Id::ChangeSource(id),
-                Kind::StoredObject | Kind::Variable | Kind::Lock | Kind::Removal => continue,
+                Kind::StoredObject | Kind::Variable | Kind::Lock | Kind::Move | Kind::Removal => {
+                    continue;
+                }
             });
             removals
                 .push(Filter { id: filter.id, ..Filter::all(&filter.namespace, Kind::Removal) });

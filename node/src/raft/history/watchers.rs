@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     Variable,
     /// A lock. Filters match on the lock's name, and on the id of the lease that was granted the lock.
     Lock,
+    /// A planned move. Filters match on the token of the claim that it ends.
+    Move,
     /// The removal of an object, a master or a change source. Filters match on the id, whatever its kind.
     Removal,
 }
@@ -68,7 +70,7 @@ pub(crate) struct Watchers {
 pub(crate) struct Marked(Vec<Arc<Watcher>>);
 
 impl Kind {
-    /// The kinds that clients can watch.
+    /// The kinds of data that clients can watch.
     pub(crate) const ALL: [Kind; 6] = [
         Kind::State,
         Kind::Master,
@@ -217,6 +219,7 @@ fn subject(event: &Event) -> (Kind, u64, &[u8]) {
         Event::Lock(event) => {
             (Kind::Lock, event.holder.map_or(0, |(lease, _)| lease), event.name.as_bytes())
         }
+        Event::Move(event) => (Kind::Move, event.token, &[]),
         Event::Removed(event) => match event.gone {
             Gone::Id(Id::Object(id) | Id::Master(id) | Id::ChangeSource(id)) => {
                 (Kind::Removal, id.cast_unsigned(), &[])

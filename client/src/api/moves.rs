@@ -1,0 +1,103 @@
+//! The mover's part in a planned move of a change source. [`MoveListener`](crate::MoveListener) is the owner's part.
+
+use std::time::Duration;
+
+use holdfast_proto::v1 as proto;
+
+use super::change_sources::ChangeSources;
+use crate::base::{Error, millis};
+use crate::engine::{Client, numbered};
+
+/// A move that has begun; see [`ChangeSources::begin_move`]. It goes on if this handle is dropped.
+#[derive(Debug)]
+pub struct Move {
+    client: Client,
+    request: proto::GetMoveRequest,
+}
+
+/// How far a move has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveStage {
+    /// The old claim still exists.
+    Stopping,
+    /// The old claim has ended, and the target has not confirmed the new one.
+    Starting,
+    /// The target has taken over.
+    #[non_exhaustive]
+    Done {
+        /// The fencing token of the target's claim.
+        token: u64,
+        /// Whether the old owner killed its work, which did not stop in time.
+        has_killed: bool,
+    },
+    /// The old claim has ended, and the change source did not go to the target.
+    Missed,
+}
+
+impl ChangeSources {
+    /// Puts a lease first in the queue, and asks the owner to release the change source within `wait`. If `wait` is
+    /// zero, or the owner has no [`MoveListener`](crate::MoveListener), frees it at once. Returns `None`, and changes
+    /// nothing, if the lease does not wait for the change source.
+    ///
+    /// # Errors
+    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `wait` exceeds 24 hours, and as
+    /// `UPGRADE_PENDING` or `UNIMPLEMENTED` while a node runs a release up to 0.8.0.
+    pub async fn begin_move(
+        &self,
+        change_source: i64,
+        lease: u64,
+        wait: Duration,
+    ) -> Result<Option<Move>, Error> {
+        let (client, changesource_id, lease_id) = (self.client.clone(), change_source, lease);
+        let namespace = client.namespace().to_owned();
+        let request = proto::BeginMoveRequest {
+            context: None,
+            namespace: namespace.clone(),
+            changesource_id,
+            lease_id,
+            wait_ms: millis(wait),
+        };
+        let Some(token) = client.write(request).await?.token else { return Ok(None) };
+        let request =
+            proto::GetMoveRequest { read: None, namespace, changesource_id, lease_id, token };
+        Ok(Some(Move { client, request }))
+    }
+}
+
+impl Move {
+    /// Reads how far the move has come. Linearizable.
+    ///
+    /// # Errors
+    /// The common read errors (see `Client`).
+    pub async fn stage(&self) -> Result<MoveStage, Error> {
+        let found = self.client.read(self.request.clone()).await?;
+        match found.stage() {
+            proto::MoveStage::Stopping => Ok(MoveStage::Stopping),
+            proto::MoveStage::Starting => Ok(MoveStage::Starting),
+            proto::MoveStage::Done => {
+                Ok(MoveStage::Done { token: found.token, has_killed: found.has_killed })
+            }
+            proto::MoveStage::Missed => Ok(MoveStage::Missed),
+            proto::MoveStage::Unspecified => {
+                Err(Error::malformed("GetMove", found.header.as_ref()))
+            }
+        }
+    }
+
+    /// Ends the old claim, though its owner may still work. Returns false if the claim had already ended.
+    ///
+    /// # Errors
+    /// The errors of [`ChangeSources::release`].
+    pub async fn force(&self) -> Result<bool, Error> {
+        self.client.change_sources().release(self.request.changesource_id, self.request.token).await
+    }
+}
+
+numbered! {
+    BeginMoveRequest { changesource_id: ChangeSource, lease_id: Lease }
+    BeginMoveResponse {}
+    GetMoveRequest { changesource_id: ChangeSource, lease_id: Lease }
+    GetMoveResponse {}
+    AnswerMovesRequest { changesource_id: ChangeSource, lease_id: Lease }
+    AnswerMovesResponse {}
+}

@@ -1,0 +1,92 @@
+from holdfast._wire import common_pb2 as _common_pb2
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import Any as _Any, ClassVar as _ClassVar, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class MoveStage(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    MOVE_STAGE_UNSPECIFIED: _ClassVar[MoveStage]
+    MOVE_STAGE_STOPPING: _ClassVar[MoveStage]
+    MOVE_STAGE_STARTING: _ClassVar[MoveStage]
+    MOVE_STAGE_DONE: _ClassVar[MoveStage]
+    MOVE_STAGE_MISSED: _ClassVar[MoveStage]
+MOVE_STAGE_UNSPECIFIED: MoveStage
+MOVE_STAGE_STOPPING: MoveStage
+MOVE_STAGE_STARTING: MoveStage
+MOVE_STAGE_DONE: MoveStage
+MOVE_STAGE_MISSED: MoveStage
+
+class BeginMoveRequest(_message.Message):
+    __slots__ = ("context", "namespace", "changesource_id", "lease_id", "wait_ms")
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    CHANGESOURCE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    context: _common_pb2.WriteContext
+    namespace: str
+    changesource_id: int
+    lease_id: int
+    wait_ms: int
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., changesource_id: _Optional[int] = ..., lease_id: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class BeginMoveResponse(_message.Message):
+    __slots__ = ("header", "token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    token: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., token: _Optional[int] = ...) -> None: ...
+
+class GetMoveRequest(_message.Message):
+    __slots__ = ("read", "namespace", "changesource_id", "lease_id", "token")
+    READ_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    CHANGESOURCE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    read: _common_pb2.ReadOptions
+    namespace: str
+    changesource_id: int
+    lease_id: int
+    token: int
+    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., changesource_id: _Optional[int] = ..., lease_id: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
+
+class GetMoveResponse(_message.Message):
+    __slots__ = ("header", "stage", "token", "has_killed")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    STAGE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HAS_KILLED_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    stage: MoveStage
+    token: int
+    has_killed: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., stage: _Optional[_Union[MoveStage, str]] = ..., token: _Optional[int] = ..., has_killed: bool = ...) -> None: ...
+
+class AnswerMovesRequest(_message.Message):
+    __slots__ = ("context", "namespace", "changesource_id", "lease_id", "token", "has_killed")
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    CHANGESOURCE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HAS_KILLED_FIELD_NUMBER: _ClassVar[int]
+    context: _common_pb2.WriteContext
+    namespace: str
+    changesource_id: int
+    lease_id: int
+    token: int
+    has_killed: bool
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., changesource_id: _Optional[int] = ..., lease_id: _Optional[int] = ..., token: _Optional[int] = ..., has_killed: bool = ...) -> None: ...
+
+class AnswerMovesResponse(_message.Message):
+    __slots__ = ("header", "release_within_ms")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    release_within_ms: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., release_within_ms: _Optional[int] = ...) -> None: ...
