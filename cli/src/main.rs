@@ -34,13 +34,17 @@ mod words;
 use std::ffi::OsString;
 use std::panic;
 use std::process::{self, ExitCode};
+use std::time::Duration;
 
 use rustix::fs::Mode;
 
 use args::{Command, dispatch, usage};
-use output::{Exit, Failure, Format, Output};
+use output::{Exit, Failure, Format, Output, stderr};
 use serve::log;
 use system::{container, program};
+
+/// How long a full standard error can delay the exit of `lock` or `claim`.
+const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -62,6 +66,7 @@ fn main() -> ExitCode {
     if let Err(failure) = outcome {
         output.failure(&failure);
     }
+    stderr::drain(LAST_MESSAGES_WITHIN);
     ExitCode::from(exit.number())
 }
 
@@ -71,8 +76,12 @@ fn run_as_child(command: &Command, output: Output) -> Option<u8> {
     if !container::is_first() || matches!(command, Command::Lock(_) | Command::Up(_)) {
         return None;
     }
+    let for_command = match matches!(command, Command::Changesource(_)) {
+        true => &commands::guarded::FOR_COMMAND[..],
+        false => &[],
+    };
     // Without /proc, the program cannot find itself, and runs the command directly.
-    let ended = container::supervise(&program::binary().ok()?);
+    let ended = container::supervise(&program::binary().ok()?, for_command);
     Some(ended.unwrap_or_else(|error| {
         output.failure(
             &Failure::bug("cannot run the command below process 1").cause(error.to_string()),
@@ -109,6 +118,7 @@ fn end_on_panic(output: Output) {
         let what = found.payload_as_str().unwrap_or("it panicked");
         log::finish(Exit::Bug);
         output.failure(&Failure::bug(what).cause(format!("at {place}")));
+        stderr::drain(LAST_MESSAGES_WITHIN);
         process::exit(Exit::Bug.number().into());
     }));
 }

@@ -15,6 +15,8 @@ pub(crate) mod escape;
 mod progress;
 pub(crate) mod runbook;
 pub(crate) mod shell;
+pub(crate) mod sink;
+pub(crate) mod stderr;
 mod table;
 
 use std::ffi::OsString;
@@ -96,8 +98,7 @@ impl Output {
         lines: impl IntoIterator<Item = impl AsRef<str>>,
         json: impl FnOnce() -> Value,
     ) {
-        let text = self.render(Audience::of(&io::stderr()), lines, json);
-        let _gone = writeln!(io::stderr(), "{text}");
+        stderr::line(&self.render(Audience::of(&io::stderr()), lines, json));
     }
 
     /// Prints a result whose text form scripts may read. The text is escaped only if stdout is a terminal.
@@ -131,7 +132,7 @@ impl Output {
     /// Like [`Output::note`], for trusted text with colours. Nothing is escaped.
     pub(crate) fn note_styled(self, text: &str) {
         if self.format == Format::Text {
-            let _gone = writeln!(anstream::stderr(), "{text}");
+            stderr::styled_line(text);
         }
     }
 
@@ -143,8 +144,7 @@ impl Output {
             return self.note_styled(&hide(&failure.to_text()));
         }
         let json = self.render(Audience::of(&io::stderr()), [""], || failure.to_json());
-        // Ignore a write error: with stderr closed, there is nowhere to report the error.
-        let _gone = writeln!(io::stderr(), "{}", hide(&json));
+        stderr::line(&hide(&json));
     }
 
     fn render(

@@ -4,14 +4,14 @@
 //! a terminal, a plain line is printed after two seconds, and then every ten seconds. Nothing is shown for quick
 //! operations, or with `-o json`.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinHandle;
 
 use super::escape::one_line;
-use super::{Format, Output};
+use super::{Format, Output, stderr};
 use crate::words::human;
 
 const SPINNER_AFTER: Duration = Duration::from_millis(500);
@@ -81,7 +81,7 @@ impl Progress {
             return Self { task: None, bar: None };
         }
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        if !std::io::stderr().is_terminal() || dumb {
+        if !std::io::stderr().is_terminal() || dumb || !stderr::may_block() {
             return Self { task: Some(tokio::spawn(print_lines(line))), bar: None };
         }
         let bar = ProgressBar::new_spinner();
@@ -117,7 +117,7 @@ async fn print_lines(line: impl Fn() -> String) {
     let begin = Instant::now();
     tokio::time::sleep(LINE_AFTER).await;
     loop {
-        let _gone = writeln!(anstream::stderr(), "{} ({})", line(), human(begin.elapsed()));
+        stderr::line(&format!("{} ({})", line(), human(begin.elapsed())));
         tokio::time::sleep(LINE_EVERY).await;
     }
 }

@@ -26,8 +26,8 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// Whether a signal came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
+/// Whether a signal came from Ctrl-C, Ctrl-\ or a resize, which the terminal sends to the whole process group.
 pub(crate) fn is_typed(signal: Signal, si_code: i32) -> bool {
     // `si_code` is positive only for signals from the kernel (sigaction(2)).
-    si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal)
+    si_code > 0 && [Signal::INT, Signal::QUIT, Signal::WINCH].contains(&signal)
 }

@@ -27,16 +27,18 @@ pub(crate) fn is_inside() -> bool {
     environment::text("container").is_some()
 }
 
-/// Runs `program` with this process's arguments, passes signals on to it, and reaps orphans. Returns its exit code.
-pub(crate) fn supervise(program: &Path) -> io::Result<u8> {
-    let caught = PASSED_ON.into_iter().chain([Signal::CHILD]).map(Signal::as_raw);
+/// Runs `program` with this process's arguments, and reaps orphans. Passes on the signals that end a process, and
+/// those in `others`. Returns the exit code.
+pub(crate) fn supervise(program: &Path, others: &[Signal]) -> io::Result<u8> {
+    let passed_on = || PASSED_ON.iter().chain(others).copied();
+    let caught = passed_on().chain([Signal::CHILD]).map(Signal::as_raw);
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught)?;
     let mut args = env::args_os();
     let child = Command::new(program).arg0(args.next().unwrap_or_default()).args(args).spawn()?;
     let (child, mut ended) = (Pid::from_child(&child), None);
     loop {
         for info in signals.wait() {
-            let signal = PASSED_ON.into_iter().find(|signal| signal.as_raw() == info.si_signo);
+            let signal = passed_on().find(|signal| signal.as_raw() == info.si_signo);
             // A second SIGINT would cut a graceful stop short.
             if let Some(signal) = signal.filter(|signal| !children::is_typed(*signal, info.si_code))
             {

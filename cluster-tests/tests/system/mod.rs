@@ -8,6 +8,7 @@ mod http_api;
 mod leases;
 mod locks;
 mod machines;
+mod masters;
 mod monitoring;
 mod objects;
 mod operators;

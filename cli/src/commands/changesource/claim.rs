@@ -90,15 +90,17 @@ pub(super) fn owned(name: &str, owner: &Claimant) -> Failure {
 }
 
 pub(super) fn say_granted(output: Output, did: &str, name: &str, master: &str, fence: u64) {
-    output.answer(&format!("{did}  fence {fence}"), || {
-        json!({
-            "schema": "holdfast.claim/v1",
-            "did": did,
-            "changesource": name,
-            "master": master,
-            "fence": fence.to_string(),
-        })
-    });
+    output.answer(&format!("{did}  fence {fence}"), || granted_json(did, name, master, fence));
+}
+
+pub(super) fn granted_json(did: &str, name: &str, master: &str, fence: u64) -> Value {
+    json!({
+        "schema": "holdfast.claim/v1",
+        "did": did,
+        "changesource": name,
+        "master": master,
+        "fence": fence.to_string(),
+    })
 }
 
 pub(super) async fn release(

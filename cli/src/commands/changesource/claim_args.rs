@@ -1,16 +1,22 @@
 //! The flags of `holdfast changesource claim`.
 
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
 
-use crate::commands::guarded::{Timing, parse_wait};
+use crate::commands::guarded::{Check, Rules, Timing, parse_wait};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::parse_duration;
 
 /// The default of `--ttl` with a command.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
+/// The default of `--check-limit`.
+const CHECK_LIMIT_DEFAULT: Duration = Duration::from_secs(60);
+/// The range of `--check-limit` and `--check-start`, which is that of a lease.
+const CHECK_LIMITS: RangeInclusive<Duration> =
+    Duration::from_millis(500)..=Duration::from_hours(24);
 const WITH_COMMAND: &str = "With a command";
 
 #[derive(Debug, Args)]
@@ -34,9 +40,21 @@ pub(crate) struct ClaimArgs {
     /// How long to wait for the change source; a bare number is seconds, and 0 asks once [default: no limit]
     #[arg(short, long, help_heading = WITH_COMMAND, value_parser = parse_wait)]
     pub(super) wait: Option<Duration>,
-    /// After losing the change source or the cluster, stand by again instead of exiting
+    /// After losing the change source or the cluster, stand by again instead of exiting. Also ends the processes that
+    /// the command leaves behind, and makes a standby ignore SIGHUP, SIGUSR1 and SIGUSR2
     #[arg(long, help_heading = WITH_COMMAND)]
     pub(super) rejoin: bool,
+    /// Shell line that exits with 0 while the command works; the owner runs it six times within --check-limit
+    #[arg(long, help_heading = WITH_COMMAND, value_name = "LINE", value_parser = parse_check)]
+    check: Option<String>,
+    /// After this long without a passed check, stop the command and give way; from 500ms to 24h [default: 60s]
+    #[arg(long, help_heading = WITH_COMMAND, value_name = "TIME")]
+    #[arg(requires = "check", value_parser = parse_check_limit)]
+    check_limit: Option<Duration>,
+    /// How long the command may take to pass its first check [default: --check-limit]
+    #[arg(long, help_heading = WITH_COMMAND, value_name = "TIME")]
+    #[arg(requires = "check", value_parser = parse_check_limit)]
+    check_start: Option<Duration>,
     /// Print no messages about waiting, taking over, or a claim without a lease
     #[arg(short, long)]
     pub(super) quiet: bool,
@@ -67,10 +85,35 @@ impl ClaimArgs {
         if command.is_empty() && (self.grace.is_some() || self.wait.is_some() || self.rejoin) {
             return Err(usage("--grace, --wait and --rejoin need a command"));
         }
+        if command.is_empty() && self.check.is_some() {
+            return Err(usage("--check needs a command"));
+        }
         Ok((name, command))
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        if self.rejoin { Rules::Rejoin } else { Rules::Claim }
+    }
+
+    pub(super) fn check(&self) -> Option<Check> {
+        let (line, limit) = (self.check.clone()?, self.check_limit.unwrap_or(CHECK_LIMIT_DEFAULT));
+        Some(Check { line: line.into(), limit, start: self.check_start.unwrap_or(limit) })
     }
 
     pub(super) fn timing(&self) -> Timing {
         Timing::new(self.ttl.unwrap_or(TTL_DEFAULT), self.grace)
     }
+}
+
+fn parse_check(line: &str) -> Result<String, &'static str> {
+    if line.trim().is_empty() {
+        Err("an empty check would always pass")
+    } else {
+        Ok(line.to_owned())
+    }
+}
+
+fn parse_check_limit(text: &str) -> Result<Duration, String> {
+    let limit = Some(parse_duration(text)?).filter(|limit| CHECK_LIMITS.contains(limit));
+    limit.ok_or_else(|| "write a time from 500ms to 24h".to_owned())
 }

@@ -1,46 +1,71 @@
 //! `holdfast changesource move`: moves a change source from its owner to the named master.
 //!
-//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first sends
-//! every master ahead of the target master to the back of the queue, and then releases the owner's claim. The cluster
-//! then grants the change source to the target, which is now first.
+//! The cluster puts the target first in the queue, and asks the owner to stop. This command follows the move, and
+//! forces it when `--wait` is over.
+//!
+//! Below feature level 6 no master can jump the queue. The command then sends every master ahead of the target to the
+//! back, and releases the owner's claim. If it is killed while a master is out of the queue, that master asks again
+//! only when its watch restarts or the change source stays free.
 //!
 //! Invariants:
 //! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
 //!   the current claim was made by hand (without a lease) and the queue is empty, the target can be any known master.
 //! - The command releases the claim only if the claim still has the fence that the command read. So a master that got
 //!   the claim in the meantime keeps the claim.
-//!
-//! Requeueing a master takes two calls, so the master is out of the queue for about a millisecond. If this command is
-//! killed in that window, the master asks again only when its watch restarts or the change source stays free.
 
 use std::time::{Duration, Instant};
 
-use holdfast_client::{ChangeSource, Error, Master};
+use clap::Args;
+use holdfast_client::{ChangeSource, Error, Master, Move, MoveStage};
+use tokio::time::sleep;
 
-use super::claim::{claim_text, find, granted, say_granted};
+use super::claim::{claim_text, find, granted, granted_json, say_granted};
 use crate::cluster::Connection;
-use crate::output::{Code, Failure, Outcome, Output, shell};
-use crate::words::nearest;
+use crate::commands::guarded::parse_wait;
+use crate::output::{Code, Failure, Outcome, Output, Progress, shell};
+use crate::words::{human, nearest};
 
 /// Pause between checks of whether the new owner has the change source.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+/// The pause grows to this while an owner stops.
+const LOOK_AGAIN_MAX: Duration = Duration::from_millis(50);
+/// The longest `--wait` that the cluster accepts.
+const MOVE_WAIT_MAX: Duration = Duration::from_hours(24);
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArgs {
+    /// The change source
+    name: String,
+    /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
+    master: String,
+    /// How long the owner's command may take to stop before it is killed; added to --timeout. A bare number is seconds,
+    /// and 0 moves at once [default: half of --timeout]
+    #[arg(short, long, value_parser = parse_wait)]
+    wait: Option<Duration>,
+}
+
+/// One run of the command.
+struct Mover<'a> {
+    connection: &'a Connection,
+    args: &'a MoveArgs,
+    wait: Duration,
+    deadline: Instant,
+    output: Output,
+}
 
 /// Runs `holdfast changesource move`.
-pub(super) async fn run(
-    connection: &Connection,
-    name: &str,
-    master: &str,
-    output: Output,
-) -> Outcome<()> {
-    let deadline = Instant::now() + connection.client.call_timeout();
-    let mut has_moved = false;
+pub(super) async fn run(connection: &Connection, args: &MoveArgs, output: Output) -> Outcome<()> {
+    let (MoveArgs { name, master, .. }, timeout) = (args, connection.client.call_timeout());
+    let wait = args.wait.unwrap_or((timeout / 2).min(MOVE_WAIT_MAX));
+    let deadline = Instant::now() + timeout + args.wait.unwrap_or_default();
+    let (sources, mut has_moved) = (connection.client.change_sources(), false);
     let mut source = find(connection, name).await?;
     loop {
         // Read the queue first, then the owner. In the other order, both reads would miss a waiter that becomes owner.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
-        if let Some(owner) = owner.filter(|owner| owner.master_name == master) {
+        if let Some(owner) = owner.filter(|owner| owner.master_name == *master) {
             let did = if has_moved { "moved" } else { "unchanged" };
             say_granted(output, did, name, master, owner.token);
             return Ok(());
@@ -48,17 +73,69 @@ pub(super) async fn run(
         if Instant::now() >= deadline {
             return Err(overtaken(&source, master));
         }
-        let Some(place) = queue.iter().position(|waiting| waiting.name == master) else {
+        let Some(lease) = queue.iter().find(|it| it.name == *master).and_then(|it| it.lease) else {
             return by_hand(connection, &source, &queue, master, output).await;
         };
-        for ahead in &queue[..place] {
-            put_behind(connection, source.id, ahead).await?;
+        match sources.begin_move(source.id, lease, wait).await {
+            Ok(Some(begun)) => {
+                return Mover { connection, args, wait, deadline, output }.follow(&begun).await;
+            }
+            Ok(None) => {}
+            Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
+                for ahead in queue.iter().take_while(|it| it.name != *master) {
+                    put_behind(connection, source.id, ahead).await?;
+                }
+                if let Some(owner) = owner {
+                    has_moved |= connection.call(sources.release(source.id, owner.token)).await?;
+                }
+            }
+            Err(error) => return Err(connection.explain(&error).await),
         }
-        if let Some(owner) = owner {
-            let sources = connection.client.change_sources();
-            has_moved |= connection.call(sources.release(source.id, owner.token)).await?;
+        sleep(LOOK_AGAIN_AFTER).await;
+    }
+}
+
+impl Mover<'_> {
+    async fn follow(&self, begun: &Move) -> Outcome<()> {
+        let (connection, MoveArgs { name, master, .. }) = (self.connection, self.args);
+        let (began, mut is_forced) = (Instant::now(), false);
+        let progress = Progress::start(self.output, format!("waiting for {master} to take over"));
+        let (fence, has_killed) = loop {
+            match connection.ok(begun.stage().await).await? {
+                MoveStage::Done { token, has_killed, .. } => break (token, has_killed),
+                MoveStage::Missed => return Err(overtaken(&find(connection, name).await?, master)),
+                MoveStage::Stopping if began.elapsed() >= self.wait => {
+                    is_forced = connection.ok(begun.force().await).await?;
+                }
+                MoveStage::Starting if Instant::now() >= self.deadline => return Err(self.silent()),
+                MoveStage::Stopping | MoveStage::Starting => {}
+            }
+            sleep((began.elapsed() / 10).clamp(LOOK_AGAIN_AFTER, LOOK_AGAIN_MAX)).await;
+        };
+        drop(progress);
+        self.output.answer(&format!("moved  fence {fence}"), || {
+            let mut json = granted_json("moved", name, master, fence);
+            (json["killed"], json["forced"]) = (has_killed.into(), is_forced.into());
+            json
+        });
+        let wait = human(self.wait);
+        if has_killed {
+            self.output.note(&format!(
+                "the old owner's command did not stop in time, and was killed; give it more than {wait} with --wait"
+            ));
+        } else if is_forced {
+            self.output.note(&format!(
+                "the move was forced, because the old owner did not answer within --wait ({wait}); its command may run until its lease ends"
+            ));
         }
-        tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+        Ok(())
+    }
+
+    fn silent(&self) -> Failure {
+        let MoveArgs { name, master, .. } = self.args;
+        Failure::new(Code::Claimed, format!("{name} went to {master}, which has not taken over"))
+            .cause("it has died, or cannot reach the cluster")
+            .help("the next master takes over when that lease ends, or after another move")
     }
 }
 
@@ -144,10 +221,11 @@ fn overtaken(source: &ChangeSource, master: &str) -> Failure {
     let failure = match &source.claimant {
         Some(owner) => {
             let what = format!("{name} went to {}, not to {master}", owner.master_name);
-            Failure::new(Code::Claimed, what).cause("masters came and went meanwhile")
+            Failure::new(Code::Claimed, what)
+                .cause("the target has left meanwhile, or a later move chose another")
         }
         None => Failure::new(Code::Claimed, format!("{name} is free, but {master} did not get it"))
-            .cause("it may own as many change sources as a master can"),
+            .cause("it has left meanwhile, or owns as many change sources as a master can"),
     };
     failure.help("see who waits and who owns what, then repeat: holdfast changesource list")
 }

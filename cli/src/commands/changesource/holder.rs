@@ -1,6 +1,6 @@
 //! `holdfast changesource claim NAME --as MASTER -- COMMAND`: a master that runs a command while it owns a change source.
 //!
-//! This file gets the claim. `guarded` runs the command, exactly as under a lock.
+//! This file gets the claim. `guarded` runs the command, as it does under a lock.
 //!
 //! Invariants:
 //! - Each lease has a new random instance. The same instance would end the name's earlier lease at once, while a command
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use holdfast_client::{
     Cause, Claimant, Claimed, Client, Error, Fence, HeldBy, HeldClaim, Instance, LeaseHolder,
-    Opened,
+    MoveListener, Opened,
 };
 use tokio::time::{sleep, timeout};
 
@@ -42,6 +42,7 @@ struct Holder<'a> {
 /// A claim, with the lease that was opened for it.
 struct Owned {
     claim: HeldClaim,
+    moves: MoveListener,
     lease: LeaseHolder,
     client: Client,
 }
@@ -87,7 +88,8 @@ pub(super) async fn run(
         is_patient: args.rejoin,
         outage: None,
     };
-    let done = guarded::with_signals(&connection, async |signals| holder.run(signals).await).await;
+    let run = async |signals: &mut Signals| holder.run(signals).await;
+    let done = guarded::run_holder(&connection, args.rules(), output, run).await;
     connection.close().await;
     done
 }
@@ -107,10 +109,13 @@ impl Holder<'_> {
                 }
             };
             match self.run_command(owned, signals).await {
-                Err(lost) if lost.code == Code::LeaseLost => {
+                Err(lost) if matches!(lost.code, Code::LeaseLost | Code::CheckFailed) => {
                     self.leave().await;
                     if !self.args.rejoin || signals.is_told_to_stop() {
                         return Err(lost);
+                    }
+                    if lost.code == Code::CheckFailed {
+                        self.output.failure(&lost);
                     }
                     self.note(&format!("has lost {}, and stands by again", self.source));
                 }
@@ -153,20 +158,28 @@ impl Holder<'_> {
         {
             self.note("opens a lease, which ends the claims that it had without one");
         }
+        if self.last_lease.is_none()
+            && let Some(group) = client.change_sources().get(source).await?.and_then(|it| it.group)
+        {
+            self.note(&format!(
+                "claims all of the group {group}: only its owner's command runs, so one command must serve all its change sources"
+            ));
+        }
         let lease = self.open_lease(wait).await?;
-        let claim = loop {
+        let (claim, moves) = loop {
             let Claimed::AlreadyClaimed(owner) = lease.claim(source).await? else {
-                break lease.hold_claim(source).await?;
+                break lease.hold_claim_until_moved(source).await?;
             };
             if wait.is_over() {
                 return Err(Missed::Busy(owner));
             }
             tokio::select! {
-                claim = lease.hold_claim(source) => break claim?,
+                claim = lease.hold_claim_until_moved(source) => break claim?,
                 () = wait.over(|| self.note_owner(&owner)) => {}
             }
         };
-        let owned = Owned { claim, lease, client: self.connection.within(timing.ttl).client };
+        let owned =
+            Owned { claim, moves, lease, client: self.connection.within(timing.ttl).client };
         if !timing.can_start(&owned).await {
             owned.claim.check()?;
         }
@@ -211,6 +224,8 @@ impl Holder<'_> {
             subject: format!("change source {source}"),
             command: self.command,
             env,
+            rules: self.args.rules(),
+            check: self.args.check(),
             timing: self.args.timing(),
             output: self.output,
         };
@@ -269,7 +284,12 @@ impl Grant for Owned {
         self.claim.is_live()
     }
 
+    fn moves(&self) -> Option<&MoveListener> {
+        Some(&self.moves)
+    }
+
     async fn release(self) -> Result<bool, Error> {
+        drop(self.moves);
         // `HeldClaim::release` would report a lease that expires during the call as a loss, after the command's end.
         let Fence { change_source, token } = self.claim.fence();
         let was_held = match self.client.change_sources().release(change_source, token).await {

@@ -16,36 +16,38 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::BootTime;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::news::{News, Receiver};
+use super::ending::{Ending, Phase, Rules, now};
+use super::news::{News, Report, Socket, Summary};
 use super::processes::{self, Descendants};
 use super::program::cannot_run;
-use super::signals::{self, Caught, Signals};
+use super::signals::Signals;
 use crate::output::{Exit, Outcome};
 use crate::system::children;
+use crate::words::parse_duration;
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
-/// How long before the grant's expiry the command is killed, measured on this machine's clock. After that expiry, at
-/// least 1 % of the ttl plus 10 ms passes before the cluster reassigns the grant.
-const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(crate) struct GuardArgs {
-    /// When the grant expires, in nanoseconds since boot.
+    /// The kind of holder.
     #[arg(long)]
-    pub(crate) until: u64,
-    /// How long before being killed the command gets SIGTERM, in milliseconds.
-    #[arg(long)]
-    pub(crate) notice_ms: u64,
+    pub(crate) rules: Rules,
+    /// When the grant expires, measured since boot.
+    #[arg(long, value_parser = parse_duration)]
+    pub(crate) until: Duration,
+    /// How long before being killed the command gets SIGTERM.
+    #[arg(long, value_parser = parse_duration)]
+    pub(crate) notice: Duration,
     /// The process group of the command; 0 for a new one.
     #[arg(long)]
     pub(crate) group: i32,
@@ -64,40 +66,34 @@ pub(crate) struct GuardedArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What the guard does with the command as the grant's expiry approaches: let it run, send SIGTERM, or send SIGKILL.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
-    Run,
-    Terminate,
-    Kill,
+/// A command that the guard has started.
+struct Watched<'a> {
+    command: Pid,
+    descendants: Descendants,
+    ending: Ending,
+    holder: &'a mut Socket,
+    /// Whether the command has had SIGTERM. Some daemons take a second one as an order to hurry.
+    is_terminated: bool,
 }
 
-impl Phase {
-    /// Returns the current phase for a grant that is held until `until`, a time since boot.
-    pub(super) fn now(until: Duration, notice: Duration) -> Phase {
-        match until.saturating_sub(BootTime::now().since_boot()) {
-            left if left <= KILL_BEFORE => Phase::Kill,
-            left if left <= KILL_BEFORE + notice => Phase::Terminate,
-            _ => Phase::Run,
-        }
-    }
-}
-
-/// Runs the command, and returns its exit code.
+/// Runs the command, and tells the holder how it ended.
 pub(crate) async fn run(args: &GuardArgs) -> Outcome<Exit> {
-    watch(args).await.map_err(processes::failure)
+    // The guard must outlive the command, but a service manager signals all of a service's processes. So catch signals.
+    let _survived = Signals::catch(args.rules).map_err(processes::failure)?;
+    let (mut holder, stdin) = Socket::to_holder().map_err(processes::failure)?;
+    let summary = watch(args, &mut holder, stdin).await.map_err(processes::failure)?;
+    let survivors = summary.survivors.clone();
+    if !holder.tell(&Report::Ended(summary)) {
+        processes::check_survivors(&survivors)?;
+    }
+    Ok(Exit::Done)
 }
 
-async fn watch(args: &GuardArgs) -> io::Result<Exit> {
+async fn watch(args: &GuardArgs, holder: &mut Socket, stdin: OwnedFd) -> io::Result<Summary> {
     let descendants = Descendants::adopt(args.group)?;
-    // The guard must outlive the command, but a service manager signals all of a service's processes. So catch signals.
-    let _survived = Signals::catch()?;
-    let mut children = signal(SignalKind::child())?;
-    let (mut news, stdin) = Receiver::open()?;
-    let (mut until, notice) =
-        (Duration::from_nanos(args.until), Duration::from_millis(args.notice_ms));
-    if Phase::now(until, notice) != Phase::Run {
-        return Ok(Exit::Refused);
+    let mut ending = Ending::new(args.rules, args.notice, args.until);
+    if ending.phase(now()) != Phase::Run {
+        return Ok(Summary::default());
     }
     let command = processes::this_program()
         .args(["__guarded", "--by", &std::process::id().to_string(), "--"])
@@ -106,51 +102,89 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
         .process_group(args.group)
         .spawn()?;
     let command = Pid::from_child(&command);
-    let (mut code, mut is_told) = (None, false);
-    // An interrupted command may leave processes that are still working. They must exit by `orphans_until`.
-    let (mut is_interrupted, mut orphans_until) = (false, None);
-    loop {
-        tokio::select! {
-            Some(news) = news.next() => match news {
-                News::Until(at) => until = at,
-                News::Signal(Caught { signal, is_typed }) => {
-                    is_interrupted |= signals::ENDING.contains(&signal);
-                    if code.is_none() && !is_typed {
-                        processes::send(command, signal);
+    Watched { command, descendants, ending, holder, is_terminated: false }.follow(args.rules).await
+}
+
+impl Watched<'_> {
+    async fn follow(mut self, rules: Rules) -> io::Result<Summary> {
+        let mut children = signal(SignalKind::child())?;
+        let mut summary = Summary::default();
+        loop {
+            let has_children = children::reap(|pid, code| {
+                if pid == self.command {
+                    self.ending.exit.get_or_insert((code, now()));
+                }
+            })?;
+            let (phase, has_ended) = (self.ending.phase(now()), self.ending.exit.is_some());
+            summary.has_forked |= has_ended && has_children;
+            match phase {
+                _ if !has_children => break,
+                Phase::Run if has_ended => break,
+                Phase::Terminate if !summary.has_terminated => {
+                    self.descendants.send(Signal::TERM)?;
+                    summary.has_terminated = true;
+                }
+                Phase::Run | Phase::Terminate => {}
+                Phase::Kill => {
+                    let survivors = self.kill().await?;
+                    let is_first_try = !std::mem::replace(&mut summary.has_killed, true);
+                    // A lock stays held for a job that cannot be killed. A daemon would never end.
+                    if survivors.is_empty() || self.ending.is_lost || rules != Rules::Lock {
+                        summary.survivors = survivors;
+                        break;
+                    } else if is_first_try {
+                        self.holder.tell(&Report::Forbidden(survivors[0]));
                     }
                 }
-            },
-            _ = children.recv() => {}
-            () = tokio::time::sleep(TICK) => {}
+            }
+            tokio::select! {
+                Some(news) = self.holder.next() => self.hear(&news),
+                _ = children.recv() => {}
+                () = tokio::time::sleep(TICK) => {}
+            }
         }
-        match Phase::now(until, notice) {
-            Phase::Kill => {
-                // Kill the command first, because finding its descendants is slow on a busy machine.
-                if code.is_none() {
-                    processes::send(command, Signal::KILL);
+        let killed = children::exit_code(Signal::KILL.as_raw());
+        let code = self.ending.exit.map_or(killed, |(code, _)| code);
+        summary.has_forked &= !self.ending.is_asked();
+        Ok(Summary { code: (!self.ending.is_lost).then_some(code), ..summary })
+    }
+
+    fn hear(&mut self, news: &News) {
+        match *news {
+            News::Until(at) => self.ending.until = at,
+            News::Signal { number, is_typed } => {
+                let Some(signal) = Signal::from_named_raw(number) else { return };
+                self.ending.note_signal(signal);
+                if !is_typed {
+                    self.pass_on(signal);
                 }
-                return descendants.kill().await.map(|()| Exit::Refused);
             }
-            Phase::Terminate if !is_told => {
-                descendants.send(Signal::TERM)?;
-                is_told = true;
+            News::Stop(at) => {
+                self.ending.kill_at = Some(at);
+                if !self.is_terminated {
+                    self.pass_on(Signal::TERM);
+                }
             }
-            Phase::Run | Phase::Terminate => {}
         }
-        let has_children =
-            children::reap(|pid, ended| code = code.or((pid == command).then_some(ended)))?;
-        let Some(code) = code else { continue };
-        if !has_children || !(is_told || is_interrupted || code > children::exit_code(0)) {
-            return Ok(if is_told { Exit::Refused } else { Exit::OfCommand(code) });
+    }
+
+    fn pass_on(&mut self, signal: Signal) {
+        if self.ending.exit.is_some() {
+            return;
         }
-        match orphans_until {
-            None if !is_told => {
-                descendants.send(Signal::TERM)?;
-                orphans_until = Some(Instant::now() + notice);
-            }
-            Some(end) if Instant::now() >= end => descendants.kill().await?,
-            Some(_) | None => {}
+        self.is_terminated |= signal == Signal::TERM;
+        if processes::is_forbidden(self.command) {
+            self.holder.tell(&Report::Forbidden(self.command.as_raw_pid()));
         }
+        processes::send(self.command, signal);
+    }
+
+    async fn kill(&self) -> io::Result<Vec<i32>> {
+        // Kill the command first, because finding its descendants is slow on a busy machine.
+        if self.ending.exit.is_none() {
+            processes::send(self.command, Signal::KILL);
+        }
+        self.descendants.kill().await
     }
 }
 

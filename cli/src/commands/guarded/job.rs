@@ -3,17 +3,22 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::os::fd::AsFd as _;
+use std::pin::pin;
 use std::time::Duration;
 
-use holdfast_client::{BootTime, Error, LeaseHolder};
-use rustix::process::{Pid, Signal};
-use tokio::process::{Child, Command};
-use tokio::time::sleep;
+use holdfast_client::{Error, LeaseHolder, MoveListener};
+use rustix::process::Signal;
+use tokio::time::{sleep, timeout};
 
-use super::guard::{Phase, TICK};
-use super::news::{News, Sender};
+use super::check::Check;
+use super::ending::{Phase, Rules, now};
+use super::guard::{GuardArgs, TICK};
+use super::handle::{Guard, Variable};
+use super::news::{News, Report, Summary};
 use super::processes::{self, Descendants};
-use super::signals::Signals;
+use super::signals::{Caught, Signals};
+use super::wait::LEAVE_MAX;
 use crate::cluster::{Connection, credential};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 
@@ -22,6 +27,13 @@ const NOTICE_PART: u32 = 5;
 /// The grace period divided by this number is a safety margin: we assume that the grant expires that much earlier. A
 /// grace period is at least 500 ms, so this margin always exceeds the lease's own margin (1 % plus 10 ms).
 const GRACE_MARGIN_PART: u32 = 20;
+/// The longest time between SIGTERM and SIGKILL when a claim was taken away. The next command already runs, but
+/// `docker run` and `sudo` can relay only SIGTERM.
+const TAKEN_NOTICE_MAX: Duration = Duration::from_secs(1);
+/// The time between SIGTERM and SIGKILL after a failed check.
+const CHECK_NOTICE: Duration = Duration::from_secs(10);
+/// The command is killed a fifth of a move's wait before its end, but at most this long. That leaves time to release.
+const MOVE_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 /// Something that this process holds under a lease.
 pub(crate) trait Grant {
@@ -29,6 +41,11 @@ pub(crate) trait Grant {
 
     /// Whether the grant is still held, as far as this process knows.
     fn is_live(&self) -> bool;
+
+    /// Tells of planned moves, which only a claim has.
+    fn moves(&self) -> Option<&MoveListener> {
+        None
+    }
 
     /// Frees the grant, and returns whether it was still held.
     async fn release(self) -> Result<bool, Error>;
@@ -51,21 +68,21 @@ pub(crate) struct Job<'a> {
     /// What messages call the grant, such as `lock backup`.
     pub(crate) subject: String,
     pub(crate) command: &'a [OsString],
-    /// The environment variables that describe the grant. `None` removes an inherited one.
-    pub(crate) env: Vec<(&'static str, Option<OsString>)>,
+    /// The environment variables that describe the grant.
+    pub(crate) env: Vec<Variable>,
+    pub(crate) rules: Rules,
+    pub(crate) check: Option<Check>,
     pub(crate) timing: Timing,
     pub(crate) output: Output,
 }
 
-/// How the command ended.
-enum Ended {
-    /// The command ended with this exit code, by itself or through a signal unrelated to losing the grant.
-    With(u8),
-    /// The grant was lost, or was about to be lost.
-    Lost,
-    GuardKilled,
-    /// The guard could not be started or waited for.
-    Failed(io::Error),
+/// A stop that the holder has ordered while it still has the grant.
+#[derive(Default)]
+struct Stop {
+    /// When the command is killed, measured since boot.
+    kill_at: Option<Duration>,
+    /// The first reason for the stop.
+    reason: Option<Failure>,
 }
 
 impl Timing {
@@ -77,7 +94,9 @@ impl Timing {
     pub(crate) async fn can_start(self, held: &impl Grant) -> bool {
         // After an outage, the grant may come while the lease's renewal is still overdue.
         while held.is_live() {
-            if Phase::now(held.lease().lost_at().since_boot(), self.notice() * 2) == Phase::Run {
+            if Phase::at(now(), held.lease().lost_at().since_boot(), self.notice() * 2)
+                == Phase::Run
+            {
                 return true;
             }
             sleep(TICK).await;
@@ -92,51 +111,61 @@ impl Timing {
 
 impl Job<'_> {
     /// Runs the command, releases the grant, and returns the command's exit code. Fails with [`Code::LeaseLost`] if
-    /// the grant ended first; the command has then ended too.
+    /// the grant was lost or moved, and with [`Code::CheckFailed`]; the command has then ended too.
     pub(crate) async fn run(&self, held: impl Grant, signals: &mut Signals) -> Outcome<Exit> {
-        let subject = &self.subject;
-        let mut ended = match self.supervise(&held, signals).await {
+        let (subject, mut stop) = (&self.subject, Stop::default());
+        let mut ended = match self.supervise(&held, signals, &mut stop).await {
             Ok(ended) => ended,
-            Err(error) => {
+            Err(failure) => {
                 held.abandon();
-                return Err(processes::failure(error));
+                return Err(failure);
             }
         };
+        if let Ok(summary) = &ended {
+            self.report(summary, &held).await;
+        }
         if held.is_live() {
             match held.release().await {
                 Ok(true) => {}
                 // The grant ended after our last renewal, so the command may have run without it.
-                Ok(false) => ended = Ended::Lost,
+                Ok(false) => ended = Ok(Summary::default()),
                 Err(error) => self
                     .output
                     .note(&format!("{subject} stays taken until its ttl has passed: {error}")),
             }
         }
-        match ended {
-            Ended::With(code) => Ok(Exit::OfCommand(code)),
-            Ended::Lost => Err(Failure::new(Code::LeaseLost, format!("{subject} was lost"))
+        match (ended?.code, stop.reason.filter(|_| !signals.is_told_to_stop())) {
+            (_, Some(reason)) => Err(reason),
+            (Some(code), None) => Ok(Exit::OfCommand(code)),
+            (None, None) => Err(Failure::new(Code::LeaseLost, format!("{subject} was lost"))
                 .cause("it was taken away, or its lease could not be renewed in time")
                 .help("the command may be incomplete; check its work and holdfast status")),
-            Ended::GuardKilled => {
-                Err(Failure::new(Code::CommandFailed, "the guard of the command was killed")
-                    .help("the command was killed, too; run it again"))
-            }
-            Ended::Failed(error) => Err(processes::failure(error)),
         }
     }
 
-    /// Runs the command until it exits. If this function returns an error, the command may still be running.
-    async fn supervise(&self, held: &impl Grant, signals: &mut Signals) -> io::Result<Ended> {
+    /// Runs the command until it exits. After the outer error, the command may still be running.
+    async fn supervise(
+        &self,
+        held: &impl Grant,
+        signals: &mut Signals,
+        stop: &mut Stop,
+    ) -> Outcome<Outcome<Summary>> {
         let group = processes::group_for_command();
         let descendants = match Descendants::adopt(group) {
             Ok(descendants) => descendants,
-            Err(error) => return Ok(Ended::Failed(error)),
+            Err(error) => return Ok(Err(processes::failure(error))),
         };
-        let ended = self.follow_guard(held, group, signals).await.unwrap_or_else(Ended::Failed);
-        if !matches!(ended, Ended::With(_)) {
-            descendants.kill().await?;
-        }
-        Ok(ended)
+        let ended = self.follow_guard(held, group, signals, stop).await;
+        let survivors = match &ended {
+            Ok(summary) => summary.survivors.clone(),
+            Err(_) => loop {
+                let survivors = descendants.kill().await.map_err(processes::failure)?;
+                if survivors.is_empty() || self.rules != Rules::Lock || !held.is_live() {
+                    break survivors;
+                }
+            },
+        };
+        processes::check_survivors(&survivors).map(|()| ended)
     }
 
     async fn follow_guard(
@@ -144,54 +173,71 @@ impl Job<'_> {
         held: &impl Grant,
         group: i32,
         signals: &mut Signals,
-    ) -> io::Result<Ended> {
+        stop: &mut Stop,
+    ) -> Outcome<Summary> {
         // This may wait briefly, so it comes before the deadline is read.
-        let endpoints = self.connection.client.confirmed_endpoints().await.join(",");
-        let (mut until, mut is_ending) = (self.held_until(held), false);
-        let (mut guard, mut sender) = self.start_guard(group, until, &endpoints)?;
-        loop {
-            let status = tokio::select! {
-                caught = signals.next() => {
-                    sender.tell(&News::Signal(caught));
-                    None
+        let env = self.environment().await;
+        let (mut until, notice) = (self.held_until(held), self.timing.notice());
+        let args =
+            GuardArgs { rules: self.rules, until, notice, group, command: self.command.to_vec() };
+        let mut guard = Guard::start(Guard::command(&args, &env), io::stdin().as_fd())
+            .map_err(processes::failure)?;
+        let mut overdue = pin!(async { Some(self.check.as_ref()?.until_overdue(&env).await) });
+        let (mut is_checking, mut is_ending) = (self.check.is_some(), false);
+        let summary = loop {
+            tokio::select! {
+                Caught { signal, is_typed } = signals.next() => {
+                    // A daemon may fail its check while it stops. SIGQUIT only makes some print their threads.
+                    is_checking &= ![Signal::TERM, Signal::INT].contains(&signal);
+                    guard.socket.tell(&News::Signal { number: signal.as_raw(), is_typed });
                 }
-                status = guard.wait() => Some(status?),
-                () = sleep(TICK) => None,
-            };
+                report = guard.socket.next() => match report {
+                    Some(Report::Forbidden(pid)) => self.output.note(&format!(
+                        "cannot signal pid {pid} of the command, which runs as another user"
+                    )),
+                    Some(Report::Ended(summary)) => break Some(summary),
+                    None => break None,
+                },
+                Some(failure) = &mut overdue, if is_checking && stop.reason.is_none() => {
+                    stop.order(&mut guard, now() + CHECK_NOTICE, || failure);
+                }
+                () = sleep(TICK) => {}
+            }
+            if let Some(deadline) = held.moves().and_then(MoveListener::deadline) {
+                let deadline = deadline.since_boot();
+                let margin = (deadline.saturating_sub(now()) / NOTICE_PART).min(MOVE_MARGIN_MAX);
+                stop.order(&mut guard, deadline - margin, || self.moved());
+            }
             // The last deadline that we sent to the guard tells us whether the guard is already stopping the command.
-            is_ending |= Phase::now(until, self.timing.notice()) != Phase::Run;
-            if let Some(status) = status {
-                return Ok(match status.code().and_then(|code| u8::try_from(code).ok()) {
-                    None => Ended::GuardKilled,
-                    Some(_) if is_ending || !held.is_live() => Ended::Lost,
-                    Some(code) => Ended::With(code),
-                });
+            is_ending |= Phase::at(now(), until, notice) != Phase::Run;
+            if is_ending || stop.reason.is_some() {
+                guard.resume();
             }
-            if is_ending
-                && let Some(pid) = guard.id().and_then(|id| Pid::from_raw(id.cast_signed()))
-            {
-                // Resume the guard in case it has been suspended.
-                processes::send(pid, Signal::CONT);
-            }
-            // If the grant is lost, `held_until` has passed. A late renewal does not save a command that is
-            // already being terminated.
+            // A late renewal does not save a command that is already being terminated.
             let newest = self.held_until(held);
             if (newest < until || (newest > until && !is_ending))
-                && sender.tell(&News::Until(newest))
+                && guard.socket.tell(&News::Until(newest))
             {
                 until = newest;
             }
-        }
+        };
+        let status = guard.process.wait().await.map_err(processes::failure)?;
+        let summary = summary.ok_or_else(|| {
+            let fate = if status.code().is_some() { "failed" } else { "was killed" };
+            Failure::new(Code::CommandFailed, format!("the guard of the command {fate}"))
+                .help("the command was killed, too; run it again")
+        })?;
+        Ok(Summary { code: summary.code.filter(|_| held.is_live()), ..summary })
     }
 
-    /// Returns the time, measured since boot, until which the grant is sure to stay held. The result is valid even if
-    /// this process dies before its next check.
+    /// Returns the time, measured since boot, by which the command must have ended. The result is valid even if this
+    /// process dies before its next check.
     fn held_until(&self, held: &impl Grant) -> Duration {
-        let now = BootTime::now().since_boot();
-        let lost_at = held.lease().lost_at().since_boot();
+        let (now, lost_at) = (now(), held.lease().lost_at().since_boot());
         if !held.is_live() {
-            // A grant that was released by its token ends before its lease.
-            return lost_at.min(now);
+            // At most one notice, so that the guard sends SIGTERM at once, and no earlier deadline is extended.
+            let notice = self.timing.notice().min(TAKEN_NOTICE_MAX);
+            return if self.rules == Rules::Lock { now } else { now + notice };
         }
         // A lease that is tied to its connection ends one grace period after this process dies. An untied lease lasts
         // its full ttl, but may become tied at any moment. So always use the earlier of the two end times.
@@ -199,33 +245,54 @@ impl Job<'_> {
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
 
-    fn start_guard(
-        &self,
-        group: i32,
-        until: Duration,
-        endpoints: &str,
-    ) -> io::Result<(Child, Sender)> {
-        let (sender, news) = Sender::open()?;
+    /// The grant's fence is valid only in this cluster and namespace, so the command gets both.
+    async fn environment(&self) -> Vec<Variable> {
+        let client = &self.connection.client;
+        let learned = client.confirmed_endpoints().await;
+        let endpoints =
+            if self.rules == Rules::Lock { &self.connection.endpoints } else { &learned };
         let credential = credential::chosen().map_or("".as_ref(), |it| it.path());
-        let mut guard = Command::from(processes::this_program());
-        for (name, value) in &self.env {
-            match value {
-                Some(value) => guard.env(name, value),
-                None => guard.env_remove(name),
+        let of_cluster = [
+            ("HOLDFAST_ENDPOINTS", Some(endpoints.join(",").into())),
+            ("HOLDFAST_LEARNED_ENDPOINTS", Some(learned.join(",").into())),
+            ("HOLDFAST_CREDENTIAL", Some(credential.into())),
+            ("HOLDFAST_NAMESPACE", Some(client.namespace().into())),
+        ];
+        [&self.env[..], &of_cluster].concat()
+    }
+
+    /// Says what the exit code does not: that processes were left behind, or killed for a move.
+    async fn report(&self, summary: &Summary, held: &impl Grant) {
+        if summary.has_forked && self.rules != Rules::Lock {
+            let fate = match summary.has_terminated || summary.has_killed {
+                true => "which were ended",
+                false => "which run on without the change source",
             };
+            self.output.note(&format!(
+                "warning: the command left processes behind, {fate}; if it is a daemon, run it in the foreground"
+            ));
         }
-        let guard = guard
-            .args(["__guard", "--until", &until.as_nanos().to_string()])
-            .args(["--notice-ms", &self.timing.notice().as_millis().to_string()])
-            .args(["--group", &group.to_string(), "--"])
-            .args(self.command)
-            // The grant's fence is valid only in this cluster and namespace, so pass both on to the command.
-            .env("HOLDFAST_ENDPOINTS", endpoints)
-            .env("HOLDFAST_CREDENTIAL", credential)
-            .env("HOLDFAST_NAMESPACE", self.connection.client.namespace())
-            .stdin(news)
-            .process_group(0)
-            .spawn()?;
-        Ok((guard, sender))
+        if let Some(moves) = held.moves().filter(|it| summary.has_killed && it.deadline().is_some())
+        {
+            self.output
+                .note("warning: the command did not stop within the move's --wait, and was killed");
+            // The release matters more. Without this report, only the mover's message lacks a remark.
+            let _ = timeout(LEAVE_MAX, moves.report_kill()).await;
+        }
+    }
+
+    fn moved(&self) -> Failure {
+        Failure::new(Code::LeaseLost, format!("{} was moved to another master", self.subject))
+            .help("the command was stopped; with --rejoin, a master stands by again")
+    }
+}
+
+impl Stop {
+    /// Has the guard stop the command, and kill it at `at` or at the time of an earlier order.
+    fn order(&mut self, guard: &mut Guard, at: Duration, reason: impl FnOnce() -> Failure) {
+        self.reason.get_or_insert_with(reason);
+        if self.kill_at.is_none_or(|ordered| at < ordered) && guard.socket.tell(&News::Stop(at)) {
+            self.kill_at = Some(at);
+        }
     }
 }

@@ -1,12 +1,12 @@
-//! Messages from the process that holds a grant to its guard, the child process that supervises the user's command.
+//! Messages between the process that holds a grant and its guard, the child process that supervises the user's command.
 //!
 //! Messages travel over a Unix socket. The socket is the guard's standard input, so that the command inherits no extra
-//! file descriptor. The command still needs the user's real standard input, so the first message carries that
-//! descriptor (SCM_RIGHTS, unix(7)). Further messages are lines of text.
+//! file descriptor. The command still needs its real standard input, so the first message carries that descriptor
+//! (SCM_RIGHTS, unix(7)). Further messages are lines of JSON.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -14,55 +14,65 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::Signal;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-
-use super::signals::Caught;
 
 const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
+/// A message to the guard. Times are measured since boot.
+#[derive(Serialize, Deserialize)]
 pub(super) enum News {
-    /// The grant is held until this time, measured since boot.
+    /// The grant is held until this time.
     Until(Duration),
-    /// The holder has received a signal.
-    Signal(Caught),
+    /// The holder has received a signal. If it was typed, the terminal has sent it to the command too.
+    Signal { number: i32, is_typed: bool },
+    /// Sends SIGTERM to the command, and kills all its processes at this time.
+    Stop(Duration),
 }
 
-/// The holder's end of the socket.
-pub(super) struct Sender(UnixStream);
+/// A message to the holder.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The guard may not signal this process, and waits for it.
+    Forbidden(i32),
+    /// The guard's last message.
+    Ended(Summary),
+}
 
-impl Sender {
-    /// Creates the socket pair. Returns the holder's end, and the other end for the guard's standard input.
-    pub(super) fn open() -> io::Result<(Sender, OwnedFd)> {
+/// How a command ended.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Summary {
+    /// The exit code; `None` if the grant was about to expire.
+    pub(super) code: Option<u8>,
+    /// Whether the guard has sent SIGTERM to all of the command's processes.
+    pub(super) has_terminated: bool,
+    pub(super) has_killed: bool,
+    /// Whether the command ended unasked, and left processes behind.
+    pub(super) has_forked: bool,
+    /// The processes that had to end, but that the guard may not signal.
+    pub(super) survivors: Vec<i32>,
+}
+
+/// One end of the socket.
+pub(super) struct Socket {
+    writer: UnixStream,
+    lines: Lines<BufReader<tokio::net::UnixStream>>,
+}
+
+impl Socket {
+    /// Returns the holder's end, and the other end for the guard's standard input. The command gets `stdin`.
+    pub(super) fn to_guard(stdin: BorrowedFd<'_>) -> io::Result<(Socket, OwnedFd)> {
         let (ours, theirs) = UnixStream::pair()?;
-        let (stdin, mut space) = (io::stdin(), [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES]);
-        let descriptors = [stdin.as_fd()];
+        let (descriptors, mut space) = ([stdin], [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES]);
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
-        // If the guard is suspended, the socket fills up. A blocking write would then stop our lease renewals.
-        ours.set_nonblocking(true)?;
-        Ok((Sender(ours), theirs.into()))
+        Ok((Socket::new(ours)?, theirs.into()))
     }
 
-    /// Sends a message. Returns false if the guard has exited or has not read for a long time.
-    pub(super) fn tell(&mut self, news: &News) -> bool {
-        let line = match news {
-            News::Until(at) => format!("until {}\n", at.as_nanos()),
-            News::Signal(Caught { signal, is_typed }) => {
-                format!("{} {}\n", if *is_typed { "typed" } else { "sent" }, signal.as_raw())
-            }
-        };
-        self.0.write_all(line.as_bytes()).is_ok()
-    }
-}
-
-/// The guard's end of the socket.
-pub(super) struct Receiver(Lines<BufReader<tokio::net::UnixStream>>);
-
-impl Receiver {
-    /// Opens the guard's end. Also returns the standard input for the command.
-    pub(super) fn open() -> io::Result<(Receiver, OwnedFd)> {
+    /// Returns the guard's end, and the standard input for the command.
+    pub(super) fn to_holder() -> io::Result<(Socket, OwnedFd)> {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut space = [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -72,19 +82,24 @@ impl Receiver {
             descriptors.next()
         });
         let stdin = stdin.ok_or_else(|| io::Error::other("standard input was not passed on"))?;
-        socket.set_nonblocking(true)?;
-        Ok((Receiver(BufReader::new(tokio::net::UnixStream::from_std(socket)?).lines()), stdin))
+        Ok((Socket::new(socket)?, stdin))
     }
 
-    /// Waits for the next message; `None` if the holder has ended.
-    pub(super) async fn next(&mut self) -> Option<News> {
-        let line = self.0.next_line().await.ok()??;
-        match line.split_once(' ')? {
-            ("until", at) => Some(News::Until(Duration::from_nanos(at.parse().ok()?))),
-            (how, number) => {
-                let signal = Signal::from_named_raw(number.parse().ok()?)?;
-                Some(News::Signal(Caught { signal, is_typed: how == "typed" }))
-            }
-        }
+    /// Sends a message. Returns false if the other process has exited or has not read for a long time.
+    pub(super) fn tell(&mut self, message: &impl Serialize) -> bool {
+        let line = serde_json::to_string(message).expect("the messages have no maps") + "\n";
+        self.writer.write_all(line.as_bytes()).is_ok()
+    }
+
+    /// Waits for the next message; `None` if the other process has ended.
+    pub(super) async fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
+        serde_json::from_str(&self.lines.next_line().await.ok()??).ok()
+    }
+
+    fn new(writer: UnixStream) -> io::Result<Socket> {
+        // If the guard is suspended, the socket fills up. A blocking write would then stop the lease's renewals.
+        writer.set_nonblocking(true)?;
+        let lines = BufReader::new(tokio::net::UnixStream::from_std(writer.try_clone()?)?).lines();
+        Ok(Socket { writer, lines })
     }
 }

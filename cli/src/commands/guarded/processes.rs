@@ -12,9 +12,12 @@ use std::time::Duration;
 use std::{fs, io, iter};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, set_child_subreaper};
+use rustix::process::{
+    Pid, Signal, getpgid, getpid, kill_process, kill_process_group, set_child_subreaper,
+    test_kill_process,
+};
 
-use crate::output::{Code, Failure};
+use crate::output::{Code, Failure, Outcome};
 use crate::system::Stat;
 use crate::system::children::reap;
 
@@ -24,13 +27,18 @@ const KILL_EVERY: Duration = Duration::from_millis(5);
 const CHASED_MAX: i32 = 16;
 /// Maximum number of rounds in `chase`. The limit matters on a machine where other programs fork constantly.
 const CHASE_ROUNDS_MAX: u32 = 32;
+/// After this many rounds of killing, a process that may not be signalled counts as a survivor. Until then it may end
+/// with its parent. More rounds would take longer than the lease's margin.
+const FORBIDDEN_ROUNDS_MAX: u32 = 5;
+/// How many survivors an error names.
+const SURVIVORS_MAX: usize = 8;
 
 /// The command's processes: all new descendants of this process.
 pub(super) struct Descendants {
     me: i32,
     callers_group: i32,
     /// The pid and start time of each process that existed before the command.
-    strangers: BTreeSet<(i32, u64)>,
+    strangers: BTreeMap<i32, Option<u64>>,
     /// A process group that contains only processes older than the command. This process may later adopt their orphaned
     /// children. The group id then shows that those children do not belong to the command.
     strangers_group: Option<i32>,
@@ -41,7 +49,8 @@ struct Process {
     pid: i32,
     parent: i32,
     group: i32,
-    start: u64,
+    /// `None` if /proc hides the process.
+    start: Option<u64>,
 }
 
 impl Descendants {
@@ -52,7 +61,7 @@ impl Descendants {
         let mut this = Descendants {
             me: Pid::as_raw(Some(getpid())),
             callers_group: command_group,
-            strangers: BTreeSet::new(),
+            strangers: BTreeMap::new(),
             strangers_group: None,
         };
         if reap(|_, _| ())? {
@@ -62,22 +71,30 @@ impl Descendants {
         Ok(this)
     }
 
-    /// Kills all of the command's processes, and waits until they are gone.
-    pub(super) async fn kill(&self) -> io::Result<()> {
+    /// Kills all of the command's processes, and waits until they are gone. Returns those that it may not signal.
+    pub(super) async fn kill(&self) -> io::Result<Vec<i32>> {
+        let mut forbidden_rounds = 0;
         while reap(|_, _| ())? {
             self.chase();
+            let found = self.send(Signal::KILL)?;
             // Children remain. If the scan finds none of the command's, assume that they are strangers, and stop. But
-            // if there never were strangers, keep waiting, because /proc may hide a process of the command.
-            if !self.send(Signal::KILL)? && !self.strangers.is_empty() {
+            // if there never were strangers, keep waiting, because the scan can miss a process of the command.
+            if found.is_empty() && !self.strangers.is_empty() {
                 break;
+            }
+            let forbidden = found.into_iter().filter(|pid| is_forbidden(*pid));
+            let survivors: Vec<i32> = forbidden.take(SURVIVORS_MAX).map(Pid::as_raw_pid).collect();
+            forbidden_rounds += u32::from(!survivors.is_empty());
+            if forbidden_rounds == FORBIDDEN_ROUNDS_MAX {
+                return Ok(survivors);
             }
             tokio::time::sleep(KILL_EVERY).await;
         }
-        Ok(())
+        Ok(Vec::new())
     }
 
-    /// Sends the signal once to each of the command's processes. Returns whether the command had any processes.
-    pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
+    /// Sends the signal once to each of the command's processes, and returns them.
+    pub(super) fn send(&self, signal: Signal) -> io::Result<Vec<Pid>> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
         // Exclude group 1: kill(2) takes a group as a negated id, and -1 means every process.
@@ -91,7 +108,7 @@ impl Descendants {
         }
         let single = ours.iter().filter(|it| !groups.contains(&it.group));
         single.filter_map(|it| Pid::from_raw(it.pid)).for_each(|pid| send(pid, signal));
-        Ok(!ours.is_empty())
+        Ok(ours.iter().filter_map(|it| Pid::from_raw(it.pid)).collect())
     }
 
     /// Kills the command's newest processes repeatedly, until no new process appears.
@@ -118,7 +135,8 @@ impl Descendants {
     }
 
     fn is_stranger(&self, process: &Process) -> bool {
-        self.strangers.contains(&(process.pid, process.start))
+        let is_same = |start: &Option<u64>| start.zip(process.start).is_none_or(|(a, b)| a == b);
+        self.strangers.get(&process.pid).is_some_and(is_same)
             || self.strangers_group == Some(process.group)
     }
 
@@ -133,7 +151,8 @@ impl Descendants {
         }
         let (mut ours, mut others, mut parents) = (Vec::new(), Vec::new(), vec![self.me]);
         while let Some(parent) = parents.pop() {
-            for child in children.remove(&parent).unwrap_or_default() {
+            let seen = children.remove(&parent).unwrap_or_default();
+            for child in seen.into_iter().chain(Process::hidden_children(parent)) {
                 if self.is_stranger(&child) {
                     others.push(child);
                 } else {
@@ -148,6 +167,20 @@ impl Descendants {
 }
 
 impl Process {
+    /// The children that /proc does not show. With `hidepid`, it hides even a process of the same user if that has more
+    /// capabilities (proc(5)). The children of a hidden process are found when it has ended, and they are adopted.
+    fn hidden_children(parent: i32) -> Vec<Process> {
+        let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+        let listed: String =
+            threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok()).collect();
+        let hidden = |text: &str| {
+            let pid = text.parse().ok().filter(|pid| Stat::read(pid).is_none())?;
+            let group = getpgid(Some(Pid::from_raw(pid)?)).ok()?.as_raw_pid();
+            Some(Process { pid, parent, group, start: None })
+        };
+        listed.split_ascii_whitespace().filter_map(hidden).collect()
+    }
+
     /// Returns `None` if the process has exited, or if `pid` is the id of a non-main thread.
     fn read(pid: i32) -> Option<Process> {
         let stat = Stat::read(pid)?;
@@ -156,7 +189,7 @@ impl Process {
         if stat.field(38) == Some(-1) {
             return None;
         }
-        Some(Process { pid, parent: stat.field(4)?, group: stat.field(5)?, start: stat.field(22)? })
+        Some(Process { pid, parent: stat.field(4)?, group: stat.field(5)?, start: stat.field(22) })
     }
 }
 
@@ -192,12 +225,30 @@ pub(super) fn send(pid: Pid, signal: Signal) {
 }
 
 fn send_with(kill: fn(Pid, Signal) -> Result<(), Errno>, pid: Pid, signal: Signal) {
-    // An error means that the process has exited, or now belongs to another user and cannot be signalled.
+    // An error means that the process has exited, or may not be signalled. `is_forbidden` tells which.
     let _ = kill(pid, signal);
     if signal == Signal::TERM {
         // Resume the process too, because it cannot handle SIGTERM while it is suspended.
         let _ = kill(pid, Signal::CONT);
     }
+}
+
+/// Whether a process exists, but belongs to a user whom this process may not signal.
+pub(super) fn is_forbidden(pid: Pid) -> bool {
+    test_kill_process(pid) == Err(Errno::PERM)
+}
+
+/// Fails if [`Descendants::kill`] has left any process.
+pub(super) fn check_survivors(survivors: &[i32]) -> Outcome<()> {
+    if survivors.is_empty() {
+        return Ok(());
+    }
+    let pids = survivors.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
+    Err(Failure::new(Code::CommandSurvives, format!("the command still runs, as pid {pids}"))
+        .cause("it has become a user whom holdfast may not signal")
+        .help(format!("end it now, because another host may start the same work: sudo kill {pids}"))
+        .and_help("then run holdfast as that user, or with the capability KILL")
+        .field("pids", pids))
 }
 
 pub(super) fn failure(error: io::Error) -> Failure {

@@ -8,20 +8,23 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 
+use super::ending::{Rules, STOPPING};
 use crate::output::Exit;
 use crate::system::children;
 
-/// The signals that ask a process to end.
-pub(super) const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
-/// The signals whose meaning is up to the command.
-const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
+/// The signals whose meaning is up to the command. `lock` leaves SIGWINCH alone.
+pub(crate) const FOR_COMMAND: [Signal; 4] =
+    [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::WINCH];
+/// The signals that make daemons reload or reopen their logs. Operators send them to every machine.
+const RELOADING: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
-/// Catches the signals in `ENDING` and `OTHERS`, and yields them one at a time.
+/// Catches the signals that a holder passes on, and yields them one at a time.
 pub(crate) struct Signals {
     /// Tokio's signal streams. They only wake the waiting task, which then reads the signal from `arrived`.
     streams: Vec<unix::Signal>,
     /// The received signals and their senders. Tokio does not report the sender of a signal.
     arrived: SignalsInfo<WithRawSiginfo>,
+    rules: Rules,
     has_seen_ctrl_c: bool,
     is_told_to_stop: bool,
 }
@@ -29,7 +32,7 @@ pub(crate) struct Signals {
 #[derive(Clone, Copy)]
 pub(crate) struct Caught {
     pub(super) signal: Signal,
-    /// Whether the signal came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
+    /// Whether the signal came from the terminal, which sends it to the whole process group.
     pub(super) is_typed: bool,
 }
 
@@ -43,11 +46,12 @@ impl Caught {
 impl Signals {
     /// Starts catching the signals. A signal that was already ignored at startup, as under `nohup`, stays ignored in
     /// this process and in the command.
-    pub(super) fn catch() -> io::Result<Signals> {
+    pub(super) fn catch(rules: Rules) -> io::Result<Signals> {
         let status = fs::read_to_string("/proc/self/status")?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-        let all = ENDING.into_iter().chain(OTHERS).map(Signal::as_raw);
+        let all = STOPPING.into_iter().chain([Signal::HUP]).chain(FOR_COMMAND);
+        let all = all.filter(|it| *it != Signal::WINCH || rules != Rules::Lock).map(Signal::as_raw);
         let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
         // Handlers run in registration order. Register `arrived` before Tokio's streams, so that a signal is recorded
         // before the waiting task wakes.
@@ -56,6 +60,7 @@ impl Signals {
         Ok(Signals {
             streams: streams.collect::<io::Result<_>>()?,
             arrived,
+            rules,
             has_seen_ctrl_c: false,
             is_told_to_stop: false,
         })
@@ -72,11 +77,11 @@ impl Signals {
         .await
     }
 
-    /// Waits for `work` and returns its result. If a signal arrives first, returns that signal as the error.
+    /// Waits for `work` and returns its result. If a signal ends the wait first, returns that signal as the error.
     pub(crate) async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Caught> {
         tokio::select! {
             biased;
-            caught = self.next() => Err(caught),
+            caught = self.next_interruption() => Err(caught),
             result = work => Ok(result),
         }
     }
@@ -87,9 +92,19 @@ impl Signals {
         self.has_seen_ctrl_c
     }
 
-    /// Whether a signal has asked this process to end. SIGHUP does not count, because many commands reload on it.
+    /// Whether a signal has asked this process to end.
     pub(crate) fn is_told_to_stop(&self) -> bool {
         self.is_told_to_stop
+    }
+
+    async fn next_interruption(&mut self) -> Caught {
+        loop {
+            let caught = self.next().await;
+            let is_reload = self.rules == Rules::Rejoin && RELOADING.contains(&caught.signal);
+            if !is_reload && caught.signal != Signal::WINCH {
+                return caught;
+            }
+        }
     }
 
     fn take(&mut self) -> Option<Caught> {
@@ -97,7 +112,7 @@ impl Signals {
         let signal = Signal::from_named_raw(info.si_signo)?;
         let is_typed = children::is_typed(signal, info.si_code);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
-        self.is_told_to_stop |= ENDING.contains(&signal) && signal != Signal::HUP;
+        self.is_told_to_stop |= STOPPING.contains(&signal);
         Some(Caught { signal, is_typed })
     }
 }

@@ -11,7 +11,7 @@ use super::args::LockArgs;
 use super::once::{Period, Record, Run};
 use super::{show_line, withheld};
 use crate::cluster::Connection;
-use crate::commands::guarded::{Caught, Grant, Job, LEAVE_MAX, Signals, Timing, Wait};
+use crate::commands::guarded::{Caught, Grant, Job, LEAVE_MAX, Rules, Signals, Timing, Wait};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
 /// The state of one invocation of `holdfast lock NAME -- COMMAND`.
@@ -188,6 +188,8 @@ impl Holder<'_> {
             subject: format!("lock {}", self.name),
             command: &self.args.command,
             env,
+            rules: Rules::Lock,
+            check: None,
             timing: self.args.timing(),
             output: self.output,
         }

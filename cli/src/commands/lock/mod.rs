@@ -12,7 +12,7 @@ use holdfast_client::LockHolder;
 use holdfast_node::schema;
 use jiff::Timestamp;
 
-use super::guarded::{self, Wait, program};
+use super::guarded::{self, Rules, Wait, program};
 use crate::cluster::Connection;
 use crate::output::{Code, Exit, Failure, Outcome, Output, with_schema};
 use args::{LockVerb, operand};
@@ -36,7 +36,10 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
             let name = args.name.as_deref().ok_or_else(|| Failure::bug("a lock without a name"))?;
             let wait = Wait::begin(args.wait());
             let holder = Holder { connection: &connection, args, name, period, wait, output };
-            guarded::with_signals(&connection, async |signals| holder.run(signals).await).await
+            guarded::run_holder(&connection, Rules::Lock, output, async |signals| {
+                holder.run(signals).await
+            })
+            .await
         }
         Some(LockVerb::List { local }) => show::list(&connection.reading(*local), output).await,
         Some(LockVerb::Show { lock }) => show::show(&connection, lock.name(), output).await,

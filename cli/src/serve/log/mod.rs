@@ -1,10 +1,9 @@
 //! A node's log, written to stderr. If stderr or stdout is closed or stalled, the node neither exits nor waits long.
 //!
-//! `sink` writes the lines, and drops them if necessary. `escaped` escapes control characters. This file chooses the
+//! A `Sink` writes the lines, and drops them if necessary. `escaped` escapes control characters. This file chooses the
 //! levels and format, and limits how long logging may delay the exit.
 
 mod escaped;
-mod sink;
 
 use std::env;
 use std::io::{self, IsTerminal as _};
@@ -20,8 +19,8 @@ use tracing_subscriber::fmt::format;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
+use crate::output::sink::Sink;
 use crate::output::{Code, Exit, Failure, Outcome, is_node};
-use sink::Sink;
 
 /// The log target of this module's own lines. `HOLDFAST_LOG` and readers of a JSON log match on this target.
 const TARGET: &str = "holdfast::log";

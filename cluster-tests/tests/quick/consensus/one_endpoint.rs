@@ -32,14 +32,16 @@ async fn claim_and_watch_outlive_the_leader() -> anyhow::Result<()> {
 async fn lock_and_claim_pass_the_other_nodes_on() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, Options::default()).await?;
     let (given, all) = (cluster.endpoint(0), cluster.endpoints().join(","));
-    for verb in ["lock job", "changesource claim repo --as master"] {
-        let line = format!("{verb} --endpoints {given} -- printenv HOLDFAST_ENDPOINTS");
+    let lock = format!("lock job --endpoints {given} -- printenv");
+    let claim = format!("changesource claim repo --as master --endpoints {given} -- printenv");
+    for (holder, endpoints) in [(lock, &given), (claim, &all)] {
+        let line = format!("{holder} HOLDFAST_ENDPOINTS HOLDFAST_LEARNED_ENDPOINTS");
         // On a busy machine, the command may start before the probe has its answer.
         let passed = async || {
-            Some(cluster.ok(&line)).filter(|it| !it.as_ref().is_ok_and(|it| it.trim() == given))
+            Some(cluster.ok(&line)).filter(|it| !it.as_ref().is_ok_and(|it| !it.contains(',')))
         };
         let passed = wait_for("it passes on more than it was given", HANG, passed).await??;
-        ensure!(passed.trim() == all, "{verb}: {passed}");
+        ensure!(passed == format!("{endpoints}\n{all}\n"), "{holder}: {passed}");
     }
     cluster.finish().await
 }

@@ -4,5 +4,4 @@ mod example;
 mod expiry;
 pub(crate) mod grace;
 pub(crate) mod groups;
-mod pollers;
 mod stress;

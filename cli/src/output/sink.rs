@@ -1,4 +1,4 @@
-//! Writes log lines on a dedicated thread, so that a stalled or closed reader cannot stop the node.
+//! Writes log lines on a dedicated thread, so that a stalled or closed reader cannot stop this process.
 //!
 //! # Invariants
 //!
@@ -22,7 +22,7 @@ const WAITING_BYTES_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// A handle to the log output. Each `write` is one line, and never fails.
-pub(super) struct Sink(Arc<Shared>);
+pub(crate) struct Sink(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -49,7 +49,7 @@ enum Item {
 
 impl Sink {
     /// Starts the thread, which runs until the process exits. `notice` formats the line that reports dropped lines.
-    pub(super) fn start(
+    pub(crate) fn start(
         output: impl AsFd + Send + 'static,
         notice: impl Fn(u64) -> String + Send + 'static,
     ) -> io::Result<Sink> {
@@ -62,7 +62,7 @@ impl Sink {
     }
 
     /// Waits until all lines logged so far are written or dropped. Waits for at most `within`.
-    pub(super) fn drain(&self, within: Duration) {
+    pub(crate) fn drain(&self, within: Duration) {
         self.0.wait(self.0.lock(), within);
     }
 }

@@ -1,0 +1,49 @@
+//! Runs the transcripts of this folder, each with a node of its own. `masters.bash` has their functions.
+
+use std::path::Path;
+
+use holdfast_cluster_tests::{Cluster, Options, released, skip};
+
+use crate::quick::commands::transcripts::check;
+
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/masters");
+
+async fn run(name: &str, env: &[(&str, &str)]) -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let node = cluster.endpoint(0);
+    let env = [env, &[("HERE", HERE), ("HOLDFAST_ENDPOINTS", &node), ("NODE", &node)]].concat();
+    check(&Path::new(HERE).join(name), &env)?;
+    cluster.finish().await
+}
+
+// guarantee: commands-run-only-as-owners
+#[tokio::test(flavor = "multi_thread")]
+async fn daemons_that_fork_reload_and_stop_slowly() -> anyhow::Result<()> {
+    run("daemons.txt", &[]).await
+}
+
+// guarantee: commands-run-only-as-owners
+#[tokio::test(flavor = "multi_thread")]
+async fn other_users_containers_and_limits() -> anyhow::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root can change users and make namespaces");
+    }
+    run("privileges.txt", &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stuck_owner_gives_way() -> anyhow::Result<()> {
+    run("checks.txt", &[]).await
+}
+
+// guarantee: commands-run-only-as-owners
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_stops_first() -> anyhow::Result<()> {
+    run("moves.txt", &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn masters_movers_and_nodes_of_0_8_0() -> anyhow::Result<()> {
+    let Some(old) = released("0.8.0")? else { return Ok(()) };
+    run("released.txt", &[("OLD", &old.to_string_lossy())]).await
+}
