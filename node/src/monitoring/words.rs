@@ -98,6 +98,16 @@ pub fn listed(names: &[String], last: &str) -> String {
     }
 }
 
+/// Names each link of a leader that has an error, and that error.
+pub(crate) fn failing_links(leader: u64, followers: &[holdfast_proto::v1::Follower]) -> String {
+    let failing = followers.iter().filter(|follower| !follower.error.is_empty());
+    failing.map(|it| link_error(leader, it.node_id, &it.error)).collect::<Vec<_>>().join("; ")
+}
+
+pub(crate) fn link_error(from: u64, to: u64, error: &str) -> String {
+    format!("{} to {}: {error}", node_name(from), node_name(to))
+}
+
 #[cfg(test)]
 mod tests {
     //! Tests the formatting of numbers.

@@ -3,6 +3,7 @@
 pub(crate) mod codec;
 pub(crate) mod convert;
 pub(crate) mod history;
+pub(crate) mod meter;
 pub(crate) mod network;
 pub(crate) mod peer;
 pub(crate) mod replication;

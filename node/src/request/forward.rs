@@ -1,4 +1,5 @@
 //! Forwards client writes from a follower to the leader. The writes take one hop, and are pipelined on one stream.
+//! Large writes have a second stream on a connection for transfers, so that they delay no small call.
 //!
 //! Invariant: once a request has been passed to the stream, any failure of the stream makes the request's outcome
 //! *unknown*. Only a request that never reached the stream is reported as *not proposed*.
@@ -13,11 +14,13 @@ use holdfast_proto::peer::forward_response::Outcome;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
+use super::attempts::SMALL_BYTES_MAX;
 use super::leadership::{Lead, Leader};
 use super::propose::{Attempt, Failed, NotProposed};
 use super::quota::NoRoom;
 use crate::monitoring::words::millis;
-use crate::raft::network::{ForwardStream, Peers};
+use crate::raft::meter::Meter;
+use crate::raft::network::{ForwardStream, Link, Peers};
 use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Instant, watch};
@@ -34,7 +37,8 @@ const OPEN_MAX: Duration = Duration::from_millis(500);
 /// Forwards requests to the leader.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
-    queue: mpsc::Sender<Outgoing>,
+    small: mpsc::Sender<Outgoing>,
+    large: mpsc::Sender<Outgoing>,
     pub(crate) admission: AdmissionQueue,
 }
 
@@ -57,9 +61,12 @@ impl Forwarder {
         lead: watch::Receiver<Lead>,
         tasks: &runtime::Tasks,
     ) -> Forwarder {
-        let (queue, outgoing) = mpsc::channel(IN_FLIGHT.calls_max);
-        tasks.spawn(run(peers, lead, outgoing));
-        Forwarder { queue, admission: AdmissionQueue::new(IN_FLIGHT) }
+        let [small, large] = [(); 2].map(|()| {
+            let (queue, outgoing) = mpsc::channel(IN_FLIGHT.calls_max);
+            tasks.spawn(run(peers.clone(), lead.clone(), outgoing));
+            queue
+        });
+        Forwarder { small, large, admission: AdmissionQueue::new(IN_FLIGHT) }
     }
 
     /// Sends a request to the leader and waits for the answer until the deadline.
@@ -80,10 +87,11 @@ impl Forwarder {
         let timeout_ms = millis(timeout);
         let (answer, wait) = oneshot::channel();
         let request = Bytes::from(encoded);
+        let queue = if is_large(&request) { &self.large } else { &self.small };
         let outgoing =
             Outgoing { leader, request, timeout_ms, owed: Owed { answer, _place: place } };
         // The channel is as large as the admission queue, so sending fails only when the node stops.
-        self.queue
+        queue
             .try_send(outgoing)
             .map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
         wait.await.unwrap_or_else(|_| Err(Failed::Unknown("the node stopped".to_owned())))
@@ -174,7 +182,7 @@ async fn pass<'a>(
     const BROKE: &str = "the stream to the leader broke";
     let open = match stream {
         Some(open) => open,
-        None => stream.insert(open(peers, leader).await?),
+        None => stream.insert(open(peers, leader, &request.request).await?),
     };
     if open.requests.send(request).await.is_err() {
         break_off(stream.take().expect("it was open above"), BROKE);
@@ -192,11 +200,24 @@ async fn replaced(lead: &mut watch::Receiver<Lead>, leader: u64) {
     drop(lead.wait_for(is_replaced).await);
 }
 
-async fn open(peers: &Peers, leader: u64) -> Result<OpenStream, String> {
+fn is_large(request: &[u8]) -> bool {
+    request.len() > SMALL_BYTES_MAX
+}
+
+async fn open(peers: &Peers, leader: u64, first: &[u8]) -> Result<OpenStream, String> {
+    // The shared connection may still work when no new one can be opened.
+    if is_large(first)
+        && let Ok(open) = open_on(peers, leader, peers.link(leader).metered(Meter::default())).await
+    {
+        return Ok(open);
+    }
+    open_on(peers, leader, peers.shared_link(leader)).await
+}
+
+async fn open_on(peers: &Peers, leader: u64, link: Link) -> Result<OpenStream, String> {
     let (requests, on_stream) = mpsc::channel(ON_STREAM_MAX);
     let deadline = peers.roster().distances.deadline(leader, OPEN_MAX, DIAL_TRIPS + 1);
-    let answers =
-        peers.forward(leader, on_stream, deadline).await.map_err(|error| error.to_string())?;
+    let answers = link.forward(on_stream, deadline).await.map_err(|error| error.to_string())?;
     Ok(OpenStream { leader, requests, answers, owed: BTreeMap::new() })
 }
 

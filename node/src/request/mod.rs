@@ -1,6 +1,7 @@
 //! The path of a request through a node. [`node::Node`] serves reads, and proposes writes or forwards them.
 
 pub(crate) mod admission;
+mod attempts;
 pub(crate) mod budget;
 mod contention;
 pub(crate) mod counters;

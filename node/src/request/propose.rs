@@ -22,6 +22,7 @@ use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
+use super::attempts::{Attempts, OnlyAttempt};
 use super::budget::Budget;
 use super::contention::Contention;
 use super::leadership::{Epoch, Lead, Leader};
@@ -92,12 +93,14 @@ pub(crate) struct Proposer {
     pub(crate) admission: AdmissionQueue,
     pub(crate) counters: Arc<Counters>,
     contention: Contention,
+    attempts: Attempts,
 }
 
 struct Pending {
     request: Request,
     /// The request's place in the admission queue, held until the request is part of an entry.
     _place: Place,
+    only: Option<OnlyAttempt>,
     /// How many entries had been proposed when the request arrived.
     entries_before: u64,
     /// Whether the request must go through the Raft log, because answering it from the applied state has failed.
@@ -136,6 +139,7 @@ impl Proposer {
             admission: AdmissionQueue::new(Limits { bytes_max, ..QUEUE }),
             counters,
             contention: Contention::default(),
+            attempts: Attempts::new(),
         }
     }
 
@@ -145,10 +149,11 @@ impl Proposer {
         let place = self.admission.take(request.encoded_len_hint());
         let place =
             place.map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
+        let only = self.attempts.enter(&request).await;
         let entries_before = self.counters.entries.load(Ordering::Relaxed);
         let turn = self.contention.take(&request).await;
         let pending =
-            Pending { request, _place: place, entries_before, through_log: false, answer };
+            Pending { request, _place: place, only, entries_before, through_log: false, answer };
         // The channel has capacity for every admitted request, so sending fails only when the node stops.
         let sent = self.queue.try_send(pending);
         sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
@@ -197,6 +202,7 @@ struct Open {
     answers: Vec<oneshot::Sender<Attempt>>,
     keys: Vec<Vec<u8>>,
     admitted: Vec<Admitted>,
+    attempts: Vec<OnlyAttempt>,
     bytes: usize,
 }
 
@@ -282,6 +288,7 @@ impl Worker {
                 }
                 open.bytes += pending.request.encoded_len_hint();
                 open.requests.push(pending.request);
+                open.attempts.extend(pending.only);
                 open.answers.push(pending.answer);
             }
         }
@@ -323,7 +330,7 @@ impl Worker {
     }
 
     async fn propose(&self, open: Open, epoch: &Epoch, permit: OwnedSemaphorePermit) {
-        let Open { requests, answers, keys, admitted, .. } = open;
+        let Open { requests, answers, keys, admitted, attempts, .. } = open;
         let number = self.counters.entries.fetch_add(1, Ordering::Relaxed) + 1;
         self.counters.requests.fetch_add(requests.len() as u64, Ordering::Relaxed);
         let entry = Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests };
@@ -346,7 +353,7 @@ impl Worker {
                 }
                 Err(fatal) => Err(Failed::Unknown(fatal.to_string())),
             };
-            drop((permit, admitted));
+            drop((permit, admitted, attempts));
             forget(&keys_in_flight, keys);
             let replies = outcome.and_then(|result| {
                 result.map(|response| response.data.0).map_err(|error| failed(&error))

@@ -31,6 +31,7 @@ use tonic::transport::server::Connected;
 
 use super::handshake::{Handshakes, Port};
 use crate::grpc::access::link::{Link, READ_BYTES_MAX};
+use crate::raft::network::socket;
 use crate::runtime::{self, Instant};
 
 /// Number of file descriptors that clients never get. An idle node uses 20 of them. The rest are for an incoming
@@ -203,9 +204,7 @@ impl Connection {
         handshakes: Handshakes,
         port: Port,
     ) -> Option<Connection> {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "a connection collects small packets");
-        }
+        socket::keep_prompt(&stream);
         if port == Port::Client
             && let Err(error) = keep_alive(&stream)
         {

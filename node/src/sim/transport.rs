@@ -21,6 +21,7 @@ use tower::Service;
 use super::links::{Blocked, Failure};
 use super::stubs::Security;
 use super::world::{Process, World};
+use crate::raft::meter::Meter;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Host};
 
@@ -53,6 +54,7 @@ impl Dialer {
         &self,
         endpoint: &str,
         step: Duration,
+        _: Option<Meter>,
     ) -> io::Result<(Channel, Option<String>)> {
         let Dialer { world, machine: from, .. } = self;
         let connect = async {

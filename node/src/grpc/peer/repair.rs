@@ -19,7 +19,7 @@ use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
-/// Timeout for a nearby member to read and send one body.
+/// How long a nearby member may take to read a body, or pause while it sends it.
 const FETCH_MAX: Duration = Duration::from_secs(2);
 /// The pause before asking again for bodies that no member has sent.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -77,8 +77,8 @@ pub(crate) fn body(node: &Arc<Node>, hash: Hash) -> io::Result<Arc<[u8]>> {
 async fn fetch(node: &Node, hash: Hash) -> Option<(u64, Arc<[u8]>)> {
     let (roster, own) = (node.peers.roster(), node.peers.own().node_id);
     for member in roster.members().into_keys().filter(|member| *member != own) {
-        let deadline = roster.distances.deadline(member, FETCH_MAX, DIAL_TRIPS);
-        match node.peers.body(member, &hash.0, deadline).await {
+        let patience = roster.distances.patience(member, FETCH_MAX, DIAL_TRIPS);
+        match node.peers.body(member, &hash.0, patience).await {
             Ok(Some(body)) if Hash::of(&body) == hash => return Some((member, Arc::from(&*body))),
             Ok(_) => tracing::debug!("n{member} has no intact copy of body {hash}"),
             Err(error) => tracing::debug!("cannot fetch body {hash}: {error}"),

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_proto::v1::Verdict;
+use holdfast_proto::v1::{NodeReport, Verdict};
 
 use super::{Cluster, Member, State};
 use crate::monitoring::alarm;
-use crate::monitoring::words::{MOVED, can_fail, counted, human, listed, node_name};
+use crate::monitoring::words::{
+    MOVED, can_fail, counted, failing_links, human, link_error, listed, node_name,
+};
 
 const CANNOT_WRITE: &str = "the cluster cannot commit writes";
 
@@ -127,6 +129,34 @@ impl Cluster {
         })
     }
 
+    /// Describes the outage if a node leads, but its entries do not reach the voters that run.
+    fn standstill(&self, answering: &str) -> Option<Outage> {
+        let reports = || self.nodes.iter().flat_map(|node| &node.report);
+        let term = reports().map(|report| report.term).max()?;
+        let leader = reports().find(|it| it.term == term && !it.followers.is_empty())?;
+        let (name, links) =
+            (node_name(leader.node_id), failing_links(leader.node_id, &leader.followers));
+        (!links.is_empty()).then(|| Outage {
+            what: CANNOT_WRITE,
+            cause: format!("{answering}; {name} leads, but its entries reach no majority: {links}"),
+            help:
+                "check the firewalls, name servers and MTU on these links, and the nodes at their \
+                   ends; holdfast doctor shows links and disks. Stale reads work with --local."
+                    .to_owned(),
+        })
+    }
+
+    /// Each link that fails, as "; n1 to n2: ERROR".
+    fn link_errors(&self) -> String {
+        let of_node = |report: &NodeReport| -> String {
+            let failing = report.links.iter().filter(|link| link.failing);
+            failing
+                .map(|it| format!("; {}", link_error(report.node_id, it.node_id, &it.last_error)))
+                .collect()
+        };
+        self.nodes.iter().flat_map(|node| &node.report).map(of_node).collect()
+    }
+
     fn no_quorum(&self, doubt: Option<String>) -> Outage {
         let runs = |node: &&Member| node.answers_caller || node.state != State::Silent;
         let (running, missing): (Vec<_>, Vec<_>) = self.voters().partition(runs);
@@ -136,7 +166,7 @@ impl Cluster {
         let (count, who) = (self.voters().count(), running_names.join(", "));
         let cause = format!("{} of {count} voters {verb} ({who})", running.len());
         if running.len() >= self.quorum() {
-            if let Some(outage) = self.without_space(&cause) {
+            if let Some(outage) = self.without_space(&cause).or_else(|| self.standstill(&cause)) {
                 return outage;
             }
             let mut help = "look again in a second; holdfast doctor shows the links between the \
@@ -151,7 +181,8 @@ impl Cluster {
             }
             let why =
                 "none of them leads, so an election is under way or they cannot reach each other";
-            return Outage { what: CANNOT_WRITE, cause: format!("{cause}; {why}"), help };
+            let cause = format!("{cause}; {why}{}", self.link_errors());
+            return Outage { what: CANNOT_WRITE, cause, help };
         }
         let away: Vec<String> = missing.iter().map(|node| unreachable(node)).collect();
         let whom = match self.quorum() - running.len() {

@@ -1,7 +1,7 @@
 //! Connections that verify which member they have reached.
 //!
 //! A [`Link`] connects to one member, for one kind of traffic. It tries each endpoint that the [`Roster`] has for the
-//! member, with a new DNS lookup each time. Before sending anything else, the link asks the other end for its identity.
+//! member. Before sending anything else, the link asks the other end for its identity.
 //!
 //! A [`Connection`] is exactly one TCP connection. It avoids tonic's silent reconnects, which could reach another node.
 //! So the node that identified itself answers all calls, unless a proxy spreads the calls over several nodes. To detect
@@ -19,6 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::dial::{Channel, Dialer};
 use super::{MESSAGE_BYTES_MAX, deepest_cause};
+use crate::raft::meter::Meter;
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
 
@@ -45,6 +46,8 @@ pub(crate) struct Link {
     pub(super) to: u64,
     pub(super) roster: Arc<Roster>,
     dialer: Dialer,
+    /// Only a link for transfers has a meter. Other links carry small calls, and end when a ping is late.
+    pub(crate) meter: Option<Meter>,
     /// The open connection, if any. The mutex is held while dialling, so that concurrent callers do not each dial.
     connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
     /// When and why the member was last unreachable.
@@ -66,7 +69,27 @@ pub(super) struct Connection {
 
 impl Link {
     pub(super) fn new(to: u64, roster: Arc<Roster>, dialer: Dialer) -> Link {
-        Link { to, roster, dialer, connection: Arc::default(), unreached: Arc::default() }
+        Link {
+            to,
+            roster,
+            dialer,
+            meter: None,
+            connection: Arc::default(),
+            unreached: Arc::default(),
+        }
+    }
+
+    /// Makes this new link one for transfers, which may take as long as they move.
+    pub(crate) fn metered(self, meter: Meter) -> Link {
+        Link { meter: Some(meter), ..self }
+    }
+
+    /// Makes the next transfer use a new connection. A link for small calls leaves that to its pings.
+    pub(crate) fn abandon_transfer(&self) {
+        // If the lock is held, the link is dialling already.
+        if let (Some(_), Ok(mut connection)) = (&self.meter, self.connection.try_lock()) {
+            *connection = None;
+        }
     }
 
     /// The connection to the member. Dials if there is none.
@@ -114,7 +137,8 @@ impl Link {
         let is_secured = self.dialer.security.is_secured();
         let greeting = self.roster.greeting(Some(self.to));
         let step = self.roster.distances.patience(self.to, STEP_MAX, 1);
-        let (channel, hello) = hello(&self.roster, &self.dialer, endpoint, greeting, step).await?;
+        let (channel, hello) =
+            hello(&self.roster, &self.dialer, endpoint, greeting, step, self.meter.clone()).await?;
         let connection = Connection {
             channel,
             to: self.to,
@@ -269,9 +293,10 @@ pub(super) async fn hello(
     endpoint: &str,
     greeting: peer::HelloRequest,
     step: Duration,
+    meter: Option<Meter>,
 ) -> Result<(Channel, peer::HelloResponse), String> {
     let (channel, key) =
-        dialer.peer(endpoint, step).await.map_err(|error| format!("{endpoint}: {error}"))?;
+        dialer.peer(endpoint, step, meter).await.map_err(|error| format!("{endpoint}: {error}"))?;
     let answer = greet(&channel, roster, greeting, step).await;
     let mut answer = answer.map_err(|cause| format!("{endpoint}: {cause}"))?;
     if let Some(key) = key {

@@ -5,13 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::names;
 use holdfast_proto::tls::{self, Transport};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 pub(super) use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
+use super::socket::{self, Metered};
 use super::{STEP_MAX, deepest_cause};
+use crate::raft::meter::Meter;
 use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::security::{Security, certificates};
@@ -20,6 +23,11 @@ use crate::security::{Security, certificates};
 /// timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
+/// The ping timeout on a connection for transfers, where a ping waits behind all that the path has buffered. The kernel
+/// notices sooner that such a connection stands still.
+const TRANSFER_KEEPALIVE_MAX: Duration = Duration::from_secs(30);
+/// How long a call to a client port waits for a name's first lookup. A resolver gives each of three servers 5 s.
+const LOOKUP_MAX: Duration = Duration::from_secs(15);
 /// HTTP/2 flow-control window, large enough for one whole message in flight.
 const WINDOW_BYTES: u32 = 16 << 20;
 
@@ -43,25 +51,36 @@ pub(crate) enum Expected<'a> {
 impl Dialer {
     /// Connects to a peer port. With TLS, also returns the other end's authenticated key, which the caller must check.
     /// The timeout `step` applies separately to each stage of connecting, such as the TCP and TLS handshakes.
+    /// With a `meter`, the connection is for transfers.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
         step: Duration,
+        meter: Option<Meter>,
     ) -> io::Result<(Channel, Option<String>)> {
         let (dialer, endpoint) = (self.clone(), endpoint.to_owned());
-        runtime::beside_consensus(async move { dialer.open_peer(&endpoint, step).await }).await
+        runtime::beside_consensus(async move { dialer.open_peer(&endpoint, step, meter).await })
+            .await
     }
 
     async fn open_peer(
         &self,
         endpoint: &str,
         step: Duration,
+        meter: Option<Meter>,
     ) -> io::Result<(Channel, Option<String>)> {
-        let (stream, key) =
-            self.secure(reach(endpoint, self.source, step).await?, None, step).await?;
+        let stream = connect(look_up(endpoint, step).await?, self.source, step).await?;
+        if let Err(error) = socket::end_when_still(&stream) {
+            tracing::debug!(%error, "only pings will notice that a connection stands still");
+        }
+        let (stream, key) = self.secure(stream, None, step).await?;
+        let (stream, keepalive_max): (Box<dyn Transport>, _) = match meter {
+            Some(meter) => (Box::new(Metered(stream, meter)), TRANSFER_KEEPALIVE_MAX),
+            None => (stream, KEEPALIVE_MAX),
+        };
         let settings = settings()
             .http2_keep_alive_interval(KEEPALIVE_EVERY)
-            .keep_alive_timeout(KEEPALIVE_MAX)
+            .keep_alive_timeout(keepalive_max)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
@@ -78,8 +97,7 @@ impl Dialer {
             Expected::Member(roster) => (Some(roster), None),
             Expected::Certified(ca_hash) => (None, ca_hash),
         };
-        let (stream, key) =
-            self.secure(reach(endpoint, None, STEP_MAX).await?, ca_hash, STEP_MAX).await?;
+        let (stream, key) = self.secure(reach(endpoint).await?, ca_hash, STEP_MAX).await?;
         let is_stranger = |key: String| roster.and_then(|roster| roster.holder(&key)).is_none();
         if ca_hash.is_none() && key.is_some_and(is_stranger) {
             return Err(io::Error::other("the node there does not have the key of a member"));
@@ -89,7 +107,7 @@ impl Dialer {
 
     /// Returns the TLS-authenticated key of the node at a client port; `None` if the local node is unsecured.
     pub(crate) async fn key_at(&self, endpoint: &str) -> io::Result<Option<String>> {
-        Ok(self.secure(reach(endpoint, None, STEP_MAX).await?, None, STEP_MAX).await?.1)
+        Ok(self.secure(reach(endpoint).await?, None, STEP_MAX).await?.1)
     }
 
     async fn secure(
@@ -132,14 +150,23 @@ async fn in_time<T>(limit: Duration, step: impl Future<Output = T>) -> io::Resul
     runtime::until(runtime::now() + limit, step).await.ok_or_else(|| io::Error::other("no answer"))
 }
 
-/// Resolves the endpoint and tries each of its addresses.
-async fn reach(endpoint: &str, source: Option<IpAddr>, step: Duration) -> io::Result<TcpStream> {
-    if endpoint.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-        return Err(io::Error::other("it is not of the form HOST:PORT"));
-    }
-    let looked_up = runtime::until(runtime::now() + step, lookup_host(endpoint)).await;
-    let addresses =
-        looked_up.unwrap_or_else(|| Err(io::Error::other("cannot look up its name: no answer")))?;
+/// Connects to a client port.
+async fn reach(endpoint: &str) -> io::Result<TcpStream> {
+    connect(look_up(endpoint, LOOKUP_MAX).await?, None, STEP_MAX).await
+}
+
+/// A lookup that outlasts `limit` goes on, and serves a later call.
+async fn look_up(endpoint: &str, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+    let found = runtime::until(runtime::now() + limit, names::look_up(endpoint)).await;
+    found.unwrap_or_else(|| Err(io::Error::other("cannot look up its name: no answer")))
+}
+
+/// Tries each address in turn.
+async fn connect(
+    addresses: Vec<SocketAddr>,
+    source: Option<IpAddr>,
+    step: Duration,
+) -> io::Result<TcpStream> {
     let mut failed = io::Error::other("its name has no address");
     for address in addresses {
         let connecting = runtime::until(runtime::now() + step, open(address, source)).await;
@@ -156,9 +183,8 @@ async fn open(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStre
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    socket.set_nodelay(true)?;
     if let Some(source) = source {
         socket.bind(SocketAddr::new(source, 0))?;
     }
-    socket.connect(address).await
+    socket.connect(address).await.inspect(socket::keep_prompt)
 }

@@ -1,6 +1,6 @@
 //! The calling side of the peer protocol: connections to other nodes, and the gRPC calls on them.
 //!
-//! Only `dial` uses sockets. The simulation replaces `dial`, and runs the other modules unchanged.
+//! Only `dial` and `socket` use sockets. The simulation replaces them, and runs the other modules unchanged.
 
 mod connection;
 mod consensus;
@@ -8,6 +8,8 @@ mod consensus;
 mod dial;
 mod peers;
 mod snapshot;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod socket;
 
 use std::time::Duration;
 

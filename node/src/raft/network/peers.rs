@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use super::connection::{self, Link, Rpc};
 use super::{Dialer, STEP_MAX};
+use crate::raft::meter::Meter;
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
@@ -71,11 +72,7 @@ impl Peers {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        match runtime::until(deadline, self.shared_link(node).call(message, send)).await {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(status)) => Err(PeerError::Failed { node, cause: connection::cause(&status) }),
-            None => Err(PeerError::Failed { node, cause: "no answer in time".to_owned() }),
-        }
+        answer(node, runtime::until(deadline, self.shared_link(node).call(message, send)).await)
     }
 
     /// Asks the leader for the index that a linearizable read must see.
@@ -115,16 +112,17 @@ impl Peers {
         self.call(node, deadline, peer::DigestRequest { index }, send).await
     }
 
-    /// Fetches another node's copy of a body, if that node has an intact copy.
+    /// Fetches another node's copy of a body, if that node has an intact copy. Fails if nothing moves for `patience`.
     pub(crate) async fn body(
         &self,
         node: u64,
         hash: &[u8; 32],
-        deadline: Instant,
+        patience: Duration,
     ) -> Result<Option<bytes::Bytes>, PeerError> {
-        let request = peer::BodyRequest { hash: hash.to_vec().into() };
-        let send = async |mut rpc: Rpc, request| rpc.body(request).await;
-        Ok(self.call(node, deadline, request, send).await?.body)
+        let (request, meter) = (peer::BodyRequest { hash: hash.to_vec().into() }, Meter::default());
+        let link = self.link(node).metered(meter.clone());
+        let call = link.call(request, async |mut rpc: Rpc, request| rpc.body(request).await);
+        Ok(answer(node, meter.while_moving(runtime::now(), patience, call).await)?.body)
     }
 
     /// Asks another node how much free disk space it has.
@@ -197,36 +195,36 @@ impl Peers {
         greeting: peer::HelloRequest,
         deadline: Instant,
     ) -> Result<peer::HelloResponse, String> {
-        let hello = connection::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX);
+        let hello =
+            connection::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX, None);
         let answered = runtime::until(deadline, hello).await;
         Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }
+}
 
+impl Link {
     /// Opens the stream that forwards writes to the leader. Connects first, so that `NotSent` reliably means that
     /// nothing was sent.
     pub(crate) async fn forward(
         &self,
-        leader: u64,
         requests: mpsc::Receiver<peer::ForwardRequest>,
         deadline: Instant,
     ) -> Result<ForwardStream, PeerError> {
-        let not_sent = |cause: String| PeerError::NotSent { node: leader, cause };
-        let link = self.shared_link(leader);
-        if let Some(cause) = link.unreached_within(REDIAL_FORWARD_AFTER) {
+        let node = self.to;
+        let not_sent = |cause: String| PeerError::NotSent { node, cause };
+        if let Some(cause) = self.unreached_within(REDIAL_FORWARD_AFTER) {
             return Err(not_sent(cause));
         }
-        match runtime::until(deadline, link.connection()).await {
+        match runtime::until(deadline, self.connection()).await {
             Some(Ok(_)) => {}
             Some(Err(status)) => return Err(not_sent(status.message().to_owned())),
             None => return Err(not_sent("no answer".to_owned())),
         }
         let send = async |mut rpc: Rpc, request| rpc.forward(request).await;
-        let opened = self.call(leader, deadline, ReceiverStream::new(requests), send).await?;
-        Ok(ForwardStream { node: leader, opened })
+        let opened = runtime::until(deadline, self.call(ReceiverStream::new(requests), send)).await;
+        Ok(ForwardStream { node, opened: answer(node, opened)?, _link: self.clone() })
     }
-}
 
-impl Link {
     /// Sends this many bytes, which the member sends back. Returns whether the member has answered.
     pub(crate) async fn echoes(&self, bytes: usize) -> bool {
         let request = peer::ReportRequest { own_only: true, padding: vec![0; bytes].into() };
@@ -239,6 +237,8 @@ impl Link {
 pub(crate) struct ForwardStream {
     node: u64,
     opened: tonic::Streaming<peer::ForwardResponse>,
+    /// Keeps the connection open.
+    _link: Link,
 }
 
 impl ForwardStream {
@@ -250,5 +250,14 @@ impl ForwardStream {
             Ok(None) => Err(failed("the stream ended".to_owned())),
             Err(status) => Err(failed(status.message().to_owned())),
         }
+    }
+}
+
+/// The result of a call to `node`; `called` is `None` after a timeout.
+fn answer<T>(node: u64, called: Option<Result<T, Status>>) -> Result<T, PeerError> {
+    match called {
+        Some(Ok(answer)) => Ok(answer),
+        Some(Err(status)) => Err(PeerError::Failed { node, cause: connection::cause(&status) }),
+        None => Err(PeerError::Failed { node, cause: "no answer in time".to_owned() }),
     }
 }

@@ -6,8 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use openraft::EntryPayload;
-
+use super::appends::batch_bytes;
 use crate::raft::types::Entry;
 use crate::runtime;
 use crate::store::space::{self, Work};
@@ -29,11 +28,7 @@ pub(crate) struct Backpressure {
 impl Backpressure {
     /// Waits a limited time until the entries fit, and returns whether they do.
     pub(super) async fn admits(&self, entries: &[Entry]) -> bool {
-        let size = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(batch) => FRAME_BYTES + batch.0.len() as u64,
-            EntryPayload::Blank | EntryPayload::Membership(_) => FRAME_BYTES,
-        };
-        let bytes = entries.iter().map(size).sum();
+        let bytes = entries.iter().map(|entry| FRAME_BYTES + batch_bytes(entry)).sum();
         if bytes == 0 || (!self.store.holds_too_much() && self.store.room().take_log_credit(bytes))
         {
             return true;

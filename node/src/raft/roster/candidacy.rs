@@ -21,7 +21,7 @@ pub(crate) const ANSWER_TRIPS: u32 = 2;
 
 /// How many times per term a node lets one candidate go first. The candidate may never win, so there is a limit.
 const YIELDS_MAX: u32 = 2;
-/// How long a node does without the voters that its large packets do not reach. It would be a poor leader, but its log
+/// How long a node does without the voters that its entries may not reach. It would be a poor leader, but its log
 /// may make it the only possible one. Distant nodes need most of this time for an election.
 const STAND_BACK: Duration = Duration::from_secs(3);
 
@@ -43,7 +43,7 @@ struct Inner {
     yields: BTreeMap<u64, (u64, u32)>,
     /// The last term in which this node stood for election, and the number of terms in which it has stood.
     campaigns: (u64, u64),
-    /// When this node first held back a pre-vote because of a narrow link, since it last knew a leader or stood.
+    /// When this node first held back a pre-vote in `stands_back`, since it last knew a leader or stood.
     stands_back_since: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Candidacy {
         (inner.awaited, inner.stands_back_since) = (Some((node, runtime::now())), None);
     }
 
-    /// Returns whether to hold back a pre-vote on a link that loses large packets, so that other candidates go first.
+    /// Returns whether to hold back a pre-vote on a link that may carry no entries, so that other candidates go first.
     pub(crate) fn stands_back(&self) -> bool {
         locked(&self.0).stands_back_since.get_or_insert_with(runtime::now).elapsed() < STAND_BACK
     }

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::standstill::Standstill;
+use crate::raft::meter::Meter;
 use crate::runtime::{self, Instant, locked};
-
-/// A node is *stuck* if it lacks entries, and has stored none for this long.
-const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Tracks how each other node has answered this node's appends, in the latest term in which this node was leader.
 #[derive(Default)]
 pub(crate) struct Followed {
     contacts: Mutex<BTreeMap<u64, Contact>>,
+    meters: Mutex<BTreeMap<u64, Meter>>,
     changed: Notify,
 }
 
@@ -37,8 +37,8 @@ pub(crate) struct Contact {
     pub(crate) entries_error: Option<(Instant, String)>,
     /// Whether the node gets no heartbeats, so that it can vote for another leader.
     pub(crate) is_released: bool,
-    /// While the node lacks entries: the last index that it is known to have, and since when that has not changed.
-    lacking: Option<(Option<u64>, Instant)>,
+    /// `None` while the node has all entries.
+    pub(crate) standstill: Option<Standstill>,
 }
 
 impl Followed {
@@ -69,21 +69,45 @@ impl Followed {
             let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
             contact.entries_error = error.map(|cause| (since(), cause.to_owned()));
         });
+        if let Some(cause) = error {
+            self.transfer_failed(node, term, cause);
+        }
     }
 
-    /// Records that a node's log matches up to index `matched`, while this leader's log ends at `last`.
-    pub(crate) fn stored(&self, node: u64, term: u64, matched: Option<u64>, last: Option<u64>) {
+    /// Records that entries or a snapshot must be sent again.
+    pub(crate) fn transfer_failed(&self, node: u64, term: u64, cause: &str) {
+        let position = self.meter(node).bytes();
         self.update(node, term, |contact| {
-            let unchanged = contact.lacking.filter(|(before, _)| *before == matched);
-            contact.lacking =
-                (matched < last).then(|| unchanged.unwrap_or((matched, runtime::now())));
+            if let Some(standstill) = &mut contact.standstill {
+                standstill.failed(cause, position);
+            }
         });
     }
 
-    /// Whether the replication of `term` to `node` makes no progress, be it for the disk or the network.
-    pub(crate) fn is_stuck(&self, node: u64, term: u64) -> bool {
-        let lacking = self.contact(node, term).and_then(|contact| contact.lacking);
-        lacking.is_some_and(|(_, since)| since.elapsed() >= STUCK_AFTER)
+    /// The meter of all entries and snapshots for a node.
+    pub(crate) fn meter(&self, node: u64) -> Meter {
+        locked(&self.meters).entry(node).or_default().clone()
+    }
+
+    /// Records that a node's log matches up to index `matched`, while this leader's log ends at `last`. The node has had
+    /// the time `passed` since the last call.
+    pub(crate) fn stored(
+        &self,
+        node: u64,
+        term: u64,
+        (matched, last): (Option<u64>, Option<u64>),
+        passed: Duration,
+    ) {
+        let position = self.meter(node).bytes();
+        self.update(node, term, |contact| match &mut contact.standstill {
+            Some(standstill) if standstill.matched == matched => standstill.note(passed, position),
+            other => *other = (matched < last).then(|| Standstill::new(matched, position)),
+        });
+    }
+
+    /// How long the entries of `term` have made no progress towards `node`, be it for the disk or the network.
+    pub(crate) fn standstill(&self, node: u64, term: u64) -> Duration {
+        self.contact(node, term).and_then(|it| it.standstill).map_or(Duration::ZERO, |it| it.lasted)
     }
 
     /// Pauses the heartbeats of `term` to these nodes, and resumes all others. Returns the newly released nodes.
@@ -141,7 +165,7 @@ impl Followed {
             error: None,
             entries_error: None,
             is_released: false,
-            lacking: None,
+            standstill: None,
         };
         let mut contacts = locked(&self.contacts);
         let contact = contacts.entry(node).or_insert_with(new);

@@ -27,6 +27,7 @@ mod keys;
 mod memory;
 mod quorum_loss;
 pub(crate) mod reports;
+pub(crate) mod standstill;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod unlisted;
@@ -148,6 +149,11 @@ impl Roster {
         // `set` cannot fail here: `begin` is called only once per process.
         let _ = self.began_at.set(began_at);
         let _ = self.applied.set(Arc::clone(applied));
+    }
+
+    /// The index of the last applied entry; 0 before [`Roster::begin`].
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied.get().map_or(0, |applied| applied.index())
     }
 
     /// Makes this node ignore and refuse peers that run a release which does not check the target of a call.

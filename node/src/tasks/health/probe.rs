@@ -2,9 +2,10 @@
 //!
 //! Heartbeats pass such a link, and entries do not. A probe sends a large call, and then several small calls on a
 //! second connection. The link is narrow if all small calls overtake the large one. A link is probed at first contact,
-//! after a failed call, while replication on it is stuck, and while it is narrow. So a healthy cluster sends no probes.
+//! after a failed call, while its entries stand still, and while it is narrow. So a healthy cluster sends no probes.
 //!
 //! Invariants:
+//! - A leader gives way without a probe, too. A result names the cause, and saves the wait.
 //! - The answer to a probe waits for no disk, so a slow disk never looks like a narrow link.
 //! - A probe has its own connections, because a lost packet blocks everything behind it.
 
@@ -56,7 +57,7 @@ pub(crate) async fn probe_links(node: Arc<Node>) {
 fn is_due(node: &Node, id: u64) -> bool {
     let (roster, term) = (node.peers.roster(), node.lead.borrow().term);
     roster.distances.has_answered_within(id, ANSWERED_WITHIN)
-        && (!roster.distances.is_wide(id) || roster.followed.is_stuck(id, term))
+        && (!roster.distances.is_wide(id) || roster.followed.standstill(id, term) >= LOOK_EVERY)
 }
 
 async fn probe(peers: &Peers, id: u64) -> u64 {

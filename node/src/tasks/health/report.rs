@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_machine::level;
 use holdfast_proto::{peer, v1};
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::probe::LARGE_BYTES;
 use crate::config::Config;
@@ -29,12 +30,13 @@ impl Node {
     pub(super) fn report(&self) -> v1::NodeReport {
         let (node_id, lead) = (self.peers.own().node_id, self.lead.borrow().clone());
         let others = self.peers.roster().others();
+        let is_elected = self.raft.server_metrics().borrow_watched().state.is_leader();
         let (leader_id, followers) = match &lead.leader {
+            // Its links may be the reason why this leader has not committed its first entry.
+            Leader::None if is_elected => (0, self.followers(lead.term)),
             Leader::None => (0, Vec::new()),
             Leader::Other(id) => (*id, Vec::new()),
-            Leader::Me(epoch) => {
-                (node_id, others.iter().map(|id| self.follower(epoch, *id)).collect())
-            }
+            Leader::Me(epoch) => (node_id, self.followers(epoch.term)),
         };
         v1::NodeReport {
             node_id,

@@ -1,5 +1,7 @@
 //! Notices that this leader cannot commit, tells its followers, and lets a connected majority replace it.
 //!
+//! The leader judges by progress, whatever the cause: a member counts only while it answers, and while the entries
+//! that it lacks move towards it ([`Standstill`]).
 //! Each append says whether the leader lacks a quorum, so that its remaining followers send their clients elsewhere.
 //!
 //! A voter refuses all candidates while it hears a leader, even one that has lost its quorum (openraft's issue 2080).
@@ -7,9 +9,9 @@
 //! heartbeats. The leader keeps its term, and resumes the heartbeats if its quorum returns before an election.
 //!
 //! Invariants:
-//! - Slow disks alone release nobody. A node whose log hangs answers no appends, but still answers the health survey.
-//!   It would not help another leader either, so it counts for no majority.
-//! - A link that loses large packets counts as cut only while entries are stuck on it.
+//! - Slow disks and overload release nobody. A node that waits for its disk still answers the health survey. It would
+//!   not help another leader either, so it counts for no majority.
+//! - Until something commits, each leader waits twice as long as the last before it gives way for a standstill.
 //! - Only liveness depends on this module. To Raft, a release is a loss of messages.
 
 use std::collections::BTreeSet;
@@ -21,6 +23,9 @@ use holdfast_machine::plant::{self, Plant};
 use holdfast_proto::v1;
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::monitoring::alarm::{DISK_LOW, DISK_SLOW};
+use crate::monitoring::words::failing_links;
+use crate::raft::roster::standstill::{STANDSTILL_MAX, Standstill};
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -29,8 +34,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(50);
 /// A nearby node counts as cut off if it has not answered the survey for this long: two of the survey's periods.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
-/// A member that answers only the survey still counts for commits for this long, because its disk may just be slow.
-const STALLED_MAX: Duration = Duration::from_secs(10);
+/// The longest standstill on a link that is known to lose large packets. The usual one outlasts most leases.
+const NARROW_STANDSTILL_MAX: Duration = Duration::from_secs(1);
+/// How often the wait before giving way doubles. A majority that recovers is still found within 160 s.
+const DOUBLINGS_MAX: u32 = 4;
+/// A longer time between two counts is this node's own pause, and no member's fault.
+const PASSED_MAX: Duration = Duration::from_secs(1);
 /// How many heartbeats tell a follower of the lost quorum before it is released. It may never hear another leader.
 const NOTICE_HEARTBEATS: u32 = 2;
 
@@ -40,12 +49,14 @@ pub(crate) async fn check_quorum(node: Arc<Node>) {
     if plant::is(Plant::FollowersKept) {
         return;
     }
-    let mut changes = node.raft_changes.clone();
+    let (mut changes, mut looked) = (node.raft_changes.clone(), runtime::now());
     loop {
         // Ask Raft, because a leader that is cut off before its first commit never shows in `Node::lead`.
         let metrics = node.raft.server_metrics().borrow_watched().clone();
         if metrics.state.is_leader() {
             let voters = metrics.membership_config.membership().get_joint_config();
+            let passed = std::mem::replace(&mut looked, runtime::now()).elapsed().min(PASSED_MAX);
+            note_progress(&node, metrics.vote.leader_id.term, passed);
             let can_commit = look(&node, metrics.vote.leader_id.term, voters);
             runtime::next_period(if can_commit { LOOK_EVERY } else { LOOK_AGAIN_EVERY }).await;
         } else if changes.changed().await.is_err() {
@@ -56,13 +67,19 @@ pub(crate) async fn check_quorum(node: Arc<Node>) {
 
 /// Counts the followers once, and returns whether this leader can commit.
 fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) -> bool {
-    note_progress(node, term);
     let (roster, view) = (node.peers.roster(), View::of(node, term, voters));
     let mut released =
         view.released(|| node.reports.all(&roster.distances).into_values().collect());
     released.remove(&roster.own().node_id);
     let can_commit = view.can_commit() && released.is_empty();
-    roster.quorum_loss.note(term, !can_commit);
+    if !can_commit && !view.still.is_empty() && roster.quorum_loss.duration(term).is_none() {
+        let links = failing_links(roster.own().node_id, &node.followers(term));
+        tracing::error!(term, "this leader's entries reach no majority: {links}");
+    }
+    roster.quorum_loss.note(term, !can_commit, node.applied.index());
+    if !released.is_empty() && !view.starved.is_empty() {
+        roster.quorum_loss.note_starved(node.applied.index());
+    }
     if roster.quorum_loss.duration(term) < Some(node.pace.heartbeat() * NOTICE_HEARTBEATS) {
         released.clear();
     }
@@ -75,13 +92,19 @@ fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) -> bool {
     can_commit
 }
 
-fn note_progress(node: &Node, term: u64) {
+fn note_progress(node: &Node, term: u64, passed: Duration) {
     let metrics = node.raft.data_metrics().borrow_watched().clone();
     let (roster, last) = (node.peers.roster(), metrics.last_log.map(|last| last.index));
     for (id, matched) in metrics.replication.into_iter().flatten() {
-        if id != roster.own().node_id {
-            roster.followed.stored(id, term, matched.map(|matched| matched.index), last);
-        }
+        // Without this condition, a member that returns would have stood still for all of its absence.
+        let is_there = id == roster.own().node_id
+            || roster.distances.has_answered_within(id, CUT_OFF_AFTER)
+            || roster
+                .followed
+                .contact(id, term)
+                .is_some_and(|it| it.heard.elapsed() < CUT_OFF_AFTER);
+        let passed = if is_there { passed } else { Duration::ZERO };
+        roster.followed.stored(id, term, (matched.map(|matched| matched.index), last), passed);
     }
 }
 
@@ -91,13 +114,15 @@ struct View<'a> {
     term: u64,
     /// One set of voters, or two during a change.
     voters: &'a [BTreeSet<u64>],
-    /// The leader, the members that answer its appends or are starved, and the released members that it still reaches.
+    /// The leader, the members that answer its appends, and the released members that it still reaches.
     following: BTreeSet<u64>,
     /// The members that answer only the survey.
     stalled: BTreeSet<u64>,
     /// The members that are not in `following`, but have not been silent for long enough to give up on them.
     awaited: BTreeSet<u64>,
-    /// The members of `following` whose entries are stuck on a link that loses large packets.
+    /// The members towards which entries have stood still for too long.
+    still: BTreeSet<u64>,
+    /// The members of `still` whose transfers fail, and for which this leader has waited long enough to give way.
     starved: BTreeSet<u64>,
 }
 
@@ -107,28 +132,43 @@ impl<'a> View<'a> {
         let election_max = Duration::from_millis(node.config.election_max_ms);
         let mut view =
             View { term, voters, following: [roster.own().node_id].into(), ..View::default() };
+        let (own, failures) =
+            (roster.own().node_id, roster.quorum_loss.failures(node.applied.index()));
+        view.still.extend((roster.followed.standstill(own, term) >= STANDSTILL_MAX).then_some(own));
         for id in roster.others() {
             let is_reached = roster.distances.has_answered_within(id, CUT_OFF_AFTER);
             let contact = roster.followed.contact(id, term);
             let silence = contact.as_ref().map_or(Duration::ZERO, |it| it.heard.elapsed());
-            let is_released = contact.is_some_and(|it| it.is_released);
-            if roster.distances.is_narrow(id) && roster.followed.is_stuck(id, term) {
-                view.following.insert(id);
-                view.starved.insert(id);
-            } else if silence <= node.silent_after(id) || (is_released && is_reached) {
+            let is_released = contact.as_ref().is_some_and(|it| it.is_released);
+            if let Some(standstill) = contact.and_then(|it| it.standstill) {
+                let limit = match roster.distances.is_narrow(id) && standstill.error.is_some() {
+                    true => NARROW_STANDSTILL_MAX,
+                    false => STANDSTILL_MAX,
+                };
+                view.judge(id, &standstill, limit, failures);
+            }
+            if silence <= node.silent_after(id) || (is_released && is_reached) {
                 view.following.insert(id);
             } else {
                 view.stalled.extend(is_reached.then_some(id));
-                let is_awaited = silence <= election_max || (is_reached && silence <= STALLED_MAX);
+                let is_awaited =
+                    silence <= election_max || (is_reached && silence <= STANDSTILL_MAX);
                 view.awaited.extend(is_awaited.then_some(id));
             }
         }
         view
     }
 
+    /// Adds a member to `still` after `limit`, and to `starved` after a wait that the earlier leaders' failures double.
+    fn judge(&mut self, id: u64, standstill: &Standstill, limit: Duration, failures: u32) {
+        let is_over = standstill.lasted >= limit * (1 << failures.min(DOUBLINGS_MAX));
+        self.still.extend((standstill.lasted >= limit).then_some(id));
+        self.starved.extend((is_over && standstill.error.is_some()).then_some(id));
+    }
+
     /// Whether a quorum stores this leader's entries, or may be about to.
     fn can_commit(&self) -> bool {
-        self.is_quorum(&(&(&self.following - &self.starved) | &self.awaited))
+        self.is_quorum(&(&(&self.following | &self.awaited) - &self.still))
     }
 
     /// The followers to release. Asks for the members' reports only if the leader has no quorum.
@@ -136,13 +176,21 @@ impl<'a> View<'a> {
         if self.is_quorum(&(&self.following - &self.starved)) {
             return BTreeSet::new();
         }
-        reports().iter().filter(|report| self.holds_back(report)).map(|it| it.node_id).collect()
+        let reports = reports();
+        // A transfer also fails if the member's disk takes nothing.
+        let blocked = reports.iter().filter(|it| has_disk_alarm(it)).map(|it| it.node_id);
+        let useless = &(&blocked.collect::<BTreeSet<_>>() & &self.still) | &self.stalled;
+        reports
+            .iter()
+            .filter(|report| self.holds_back(report, &useless))
+            .map(|it| it.node_id)
+            .collect()
     }
 
     /// Whether this leader's heartbeats keep the reporting node from an election that could succeed.
-    fn holds_back(&self, report: &v1::NodeReport) -> bool {
+    fn holds_back(&self, report: &v1::NodeReport, useless: &BTreeSet<u64>) -> bool {
         let reached = report.links.iter().filter(|link| !link.failing).map(|link| link.node_id);
-        let sound = reached.filter(|id| !self.stalled.contains(id)).chain([report.node_id]);
+        let sound = reached.chain([report.node_id]).filter(|id| !useless.contains(id));
         // A node in a later term needs no release, and its answer to a heartbeat makes this leader step down.
         report.term <= self.term
             && self.following.contains(&report.node_id)
@@ -152,6 +200,10 @@ impl<'a> View<'a> {
     fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
         self.voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
     }
+}
+
+fn has_disk_alarm(report: &v1::NodeReport) -> bool {
+    report.alarms.iter().any(|line| line.starts_with(DISK_SLOW) || line.starts_with(DISK_LOW))
 }
 
 #[cfg(test)]
@@ -208,10 +260,38 @@ mod tests {
         let voters = [(1..=5).collect()];
         assert!(!followed_by_n2(&voters).can_commit());
         assert!(View { awaited: [3].into(), ..followed_by_n2(&voters) }.can_commit());
-        let starved =
-            |starved| View { following: (1..=5).collect(), starved, ..followed_by_n2(&voters) };
+        let starved = |starved: BTreeSet<u64>| View {
+            following: (1..=5).collect(),
+            still: starved.clone(),
+            starved,
+            ..followed_by_n2(&voters)
+        };
         let outcome = |view| (releases(&view, TERM, &[3, 4]), view.can_commit());
         assert_eq!(outcome(starved([2, 3].into())), (false, true));
         assert_eq!(outcome(starved([2, 3, 4].into())), (true, false));
+    }
+
+    // guarantee: connected-majority-serves, disk-faults-are-contained
+    #[test]
+    fn a_standstill_ends_readiness_but_releases_only_for_a_link_and_after_the_doubled_wait() {
+        let voters = [(1..=3).collect()];
+        for (seconds, error, alarm, failures, expected) in [
+            (9, Some("lost"), "", 0, (true, 0)),
+            (10, Some("lost"), "", 0, (false, 1)),
+            (39, Some("lost"), "", 2, (false, 0)),
+            (40, Some("lost"), "", 2, (false, 1)),
+            (160, Some("lost"), "", 99, (false, 1)),
+            (999, None, "", 0, (false, 0)),
+            (999, Some("no answer"), DISK_SLOW, 0, (false, 0)),
+        ] {
+            let (mut view, mut standstill) = (followed_by_n2(&voters), Standstill::new(None, 0));
+            standstill.lasted = Duration::from_secs(seconds);
+            standstill.error = error.map(str::to_owned);
+            view.judge(2, &standstill, STANDSTILL_MAX, failures);
+            let links = vec![v1::Link { node_id: 3, ..Default::default() }];
+            let alarms = vec![alarm.to_owned()];
+            let report = v1::NodeReport { node_id: 2, links, alarms, ..Default::default() };
+            assert_eq!((view.can_commit(), view.released(|| vec![report]).len()), expected);
+        }
     }
 }
