@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 
 use super::early;
 use crate::output::{Code, Exit, Failure, Output, print_styled};
@@ -29,8 +29,9 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     let first = paragraphs.next().unwrap_or_default();
     let what = first.strip_prefix("error: ").unwrap_or(first);
     let what = what.split_whitespace().collect::<Vec<_>>().join(" ");
-    let tips: Vec<&str> =
-        text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
+    let top_level = top_level_tip(error);
+    let tips = text.lines().filter_map(|line| line.trim().strip_prefix("tip: "));
+    let tips: Vec<&str> = top_level.as_deref().into_iter().chain(tips).collect();
     let mut failure = Failure::new(Code::Usage, what);
     if !tips.is_empty() {
         failure.cause = Some(tips.join("; "));
@@ -40,6 +41,14 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
             Some("a value of other bytes goes through stdin: write - for it".to_owned());
     }
     failure.help(usage(words))
+}
+
+/// Suggests the top-level command that was given as a subcommand, as in `holdfast local up`.
+fn top_level_tip(error: &clap::Error) -> Option<String> {
+    let is_unknown = error.kind() == ErrorKind::InvalidSubcommand;
+    let word = error.get(ContextKind::InvalidSubcommand).filter(|_| is_unknown)?.to_string();
+    let is_listed = !early::command().find_subcommand(&word)?.is_hide_set();
+    is_listed.then(|| format!("a top-level command has this name: holdfast {word}"))
 }
 
 /// Returns the usage line of the intended command, and says where to find the full help.
@@ -79,6 +88,15 @@ mod tests {
             "error[usage]: unrecognized subcommand 'memberss'\n  cause: a similar subcommand exists: \
              'members'\n   help: holdfast [OPTIONS] <COMMAND>; all of it: holdfast help"
         );
+    }
+
+    #[test]
+    fn a_top_level_command_given_as_a_verb() {
+        for verb in ["up", "down"] {
+            let said = said(&format!("holdfast local {verb}"));
+            assert!(said.contains(&format!("has this name: holdfast {verb}")), "{said}");
+        }
+        assert!(!said("holdfast local sideways").contains("top-level"));
     }
 
     #[test]
