@@ -24,15 +24,16 @@ from __future__ import annotations
 
 import enum
 import logging
+import math
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast._engine import answer, clock, jitter, rpc, task
+from holdfast._engine import answer, clock, discovery, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate, Reach
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
-from holdfast._engine.hedge import Hedge
+from holdfast._engine.hedge import Hedge, Kind
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.task import Mailbox, wait
 from holdfast.errors import (
@@ -70,15 +71,6 @@ _CLOSING_MAX = 0.1
 _STRAY = "answered, but another copy of the write may still be on its way"
 
 R = TypeVar("R")
-
-
-class Kind(enum.Enum):
-    """What a lost attempt means for a call."""
-
-    READ = enum.auto()
-    """Nothing: the call is safe to repeat, and it does not matter whether it was carried out."""
-    WRITE = enum.auto()
-    """It may have been applied. Further attempts with the same seq get its outcome."""
 
 
 class Run(enum.Enum):
@@ -179,6 +171,7 @@ class _Attempts(Generic[R]):
         )
         self._landed: Mailbox[_Flight[R]] = Mailbox()
         self._flights: dict[str, Future[None]] = {}
+        self._asking: list[Future[None]] = []
 
     async def run(self) -> R:
         faults = self._pool.faults()
@@ -194,7 +187,7 @@ class _Attempts(Generic[R]):
                 pause = self._send_copies()
                 if pause is not None and not self._flights:
                     self._progress.raise_if_denied()
-                if self._is_out_of_reach(pause):
+                if pause is not None and self._reach_remaining() <= 0:
                     raise self._progress.give_up()
                 flight = await self._landed.get(self._time_to_wait(pause))
                 if flight is not None:
@@ -212,12 +205,15 @@ class _Attempts(Generic[R]):
                     self._hedge.add_attempt()
                 elif pause is not None and pause.is_over():
                     self._round.begin_again()
+                    self._ask_for_other_nodes()
         finally:
             # Tell the nodes that the remaining attempts are abandoned.
-            for flying in self._flights.values():
+            for flying in (*self._flights.values(), *self._asking):
                 flying.cancel()
 
     async def run_at(self, endpoint: Endpoint) -> R:
+        # No later attempt could use the answer of a slow lookup.
+        await endpoint.await_name(self._deadline.remaining())
         self._launch(endpoint)
         try:
             flight = await self._landed.get(self._deadline.remaining())
@@ -247,10 +243,17 @@ class _Attempts(Generic[R]):
             self._launch(endpoint)
         return None
 
-    def _is_out_of_reach(self, pause: _Pause | None) -> bool:
-        """Whether to give up because every endpoint has failed."""
-        has_failed = pause is not None and not self._flights
-        return has_failed and self._reach_by is not None and self._reach_by.has_passed()
+    def _ask_for_other_nodes(self) -> None:
+        """Starts discovery if all endpoints were tried, and no answer has started it."""
+        if not self._pool.is_discovering and all(one.done() for one in self._asking):
+            self._asking = [task.spawn(discovery.start_at(self._pool, at)) for at in self._flights]
+
+    def _reach_remaining(self) -> float:
+        """Seconds until the call gives up on endpoints that have all failed."""
+        if self._reach_by is None or self._flights:
+            return math.inf
+        looks_up = any(endpoint.is_new_name for endpoint in self._pool.in_order())
+        return math.inf if looks_up else self._reach_by.remaining()
 
     def _term_of(self, flight: _Flight[R]) -> int | None:
         """The term of the node that carried out or refused an attempt."""
@@ -267,9 +270,7 @@ class _Attempts(Generic[R]):
         if self._hedge.may_add:
             seconds = min(seconds, self._hedge.remaining())
         if pause is not None:
-            seconds = min(seconds, pause.remaining())
-            if self._reach_by is not None and not self._flights:
-                seconds = min(seconds, self._reach_by.remaining())
+            seconds = min(seconds, pause.remaining(), self._reach_remaining())
         return seconds
 
     async def _transmit(self, endpoint: Endpoint) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from holdfast._engine import jitter, task
 from holdfast._engine.cluster_id import ask_for_members
+from holdfast.errors import Header
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -32,6 +33,14 @@ _RETRY_FIRST = 0.25
 """Pause after a failed refresh or probe, in seconds. Short, because a new node is soon ready."""
 _RETRY_MAX = 30.0
 """The pause doubles up to this many seconds, so that an unreachable address costs little."""
+
+
+async def start_at(pool: Pool, address: str) -> None:
+    """Starts discovery from a node that holds the client's first call, as a cut-off node does."""
+    endpoint = pool.at(address)
+    listed = await ask_for_members(endpoint, _ANSWER_SECONDS) if endpoint.link else None
+    if listed is not None and not pool.is_astray(listed.header.cluster_id):
+        pool.observe(endpoint, Header.of(listed.header), has_answered=False)
 
 
 class Discovery:

@@ -7,6 +7,7 @@ connection is dropped, and the next call makes a new one.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import selectors
@@ -16,10 +17,9 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable
 
-from holdfast._engine import clock, rpc, task
+from holdfast._engine import clock, names, rpc, task
 from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
-from holdfast._engine.loop import start_thread
 from holdfast._engine.pipeline import Pipeline
 from holdfast._engine.task import wait
 from holdfast._engine.tls import Tls
@@ -29,7 +29,10 @@ if TYPE_CHECKING:
     from holdfast._engine.loop import Loop
 
 CONNECT_SECONDS = 1.0
-"""Time-out of one attempt to connect to a node, including name resolution."""
+"""Time-out of one attempt to connect to a node, and of its wait for a name lookup before that."""
+_UNSENT_BYTES_MAX = 64 << 10
+"""How much the kernel queues beyond the bytes in flight. By default that is megabytes: a probe
+would wait behind them, and a completed send would say nothing about progress."""
 _AVOID_FIRST = 1.0
 """How long an endpoint is avoided after its first failure. Doubles with each further failure."""
 _AVOID_MAX = 10.0
@@ -127,6 +130,16 @@ class Endpoint:
         link = self._link
         return link if link is not None and link.connection.is_open else None
 
+    @property
+    def is_new_name(self) -> bool:
+        """Whether the first lookup of its host name has yet to end. Loop thread only."""
+        return self.fault is None and names.of(self._target[0]).is_new
+
+    async def await_name(self, seconds: float) -> None:
+        """Waits up to ``seconds`` for that lookup."""
+        if self.is_new_name:
+            await names.of(self._target[0]).refresh(seconds)
+
     async def connect(self) -> Link:
         """Returns the open connection, connecting first if needed.
 
@@ -209,19 +222,22 @@ class Endpoint:
     async def _connect(self) -> Link:
         if self.fault is not None:
             raise ConnectError(self.fault)
-        attempt = task.start(self._open())
+        host, port = self._target
         try:
+            credential = self._credential()
+            addresses = await names.of(host).look_up(port, CONNECT_SECONDS)
+            attempt = task.start(self._open(addresses, credential))
             return await task.within(CONNECT_SECONDS, attempt)
         except TimeoutError:
             message = f"no connection within {CONNECT_SECONDS:.0f} s"
             raise ConnectError(message) from None
         except AccessDenied as denial:
             raise ConnectError(denial.message, denial) from None
+        except OSError as error:
+            raise ConnectError(str(error)) from None
 
-    async def _open(self) -> Link:
+    async def _open(self, addresses: names.Addresses, credential: Credential | None) -> Link:
         error = ConnectError(f"{self._target[0]} has no address")
-        credential = self._credential()
-        addresses = await wait(_resolve(self._loop, *self._target))
         for family, address in addresses:
             # Leave time for another address if this one does not answer.
             seconds = CONNECT_SECONDS / min(len(addresses), 2)
@@ -257,30 +273,6 @@ def split(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _resolve(loop: Loop, host: str, port: int) -> Future[list[tuple[int, Any]]]:
-    """Resolves a host, on a separate thread unless it is a numeric address."""
-    found: Future[list[tuple[int, Any]]] = Future()
-
-    def look_up(flags: int) -> list[tuple[int, Any]]:
-        infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
-        return [(info[0], info[4]) for info in infos]
-
-    def ask() -> None:
-        try:
-            addresses = look_up(0)
-        except OSError as error:
-            failure = ConnectError(f"{host}: {error.strerror or error}")
-            loop.call_soon(lambda: task.fail(found, failure))
-        else:
-            loop.call_soon(lambda: task.settle(found, addresses))
-
-    try:
-        found.set_result(look_up(socket.AI_NUMERICHOST))
-    except OSError:
-        start_thread(ask, "holdfast-resolve")
-    return found
-
-
 def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Connection]:
     """Connects on the loop's thread. Cancelling the future closes the socket.
 
@@ -298,6 +290,9 @@ def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Conn
             return
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # Some emulations of Linux lack the option.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
         code = sock.connect_ex(address)
         if code in (0, _CONNECTING):
             loop.watch(sock, selectors.EVENT_WRITE, finish)

@@ -6,13 +6,16 @@ call has been answered, the connect time serves as the latency. The Rust client 
 rule.
 
 Invariants:
-- Only the second attempt can be early, and no measurement delays an attempt.
+- Only the second attempt can be early, and no measured latency delays an attempt.
+- While a large request or answer moves, no attempt is added, because it would compete for the same
+  link. A small write, such as a renewal, never waits for that.
 - An early attempt cancels nothing: the first one continues, even if it is still connecting.
 - An endpoint is marked as bad only after ``ATTEMPT_SECONDS`` of silence.
 """
 
 from __future__ import annotations
 
+import enum
 from typing import TYPE_CHECKING
 
 from holdfast._engine import clock
@@ -39,19 +42,28 @@ _ATTEMPTS_MAX = 4
 """Most attempts of one call in flight at once: enough to get around two hung nodes."""
 
 
+class Kind(enum.Enum):
+    """What a lost attempt means for a call."""
+
+    READ = enum.auto()
+    """Nothing: the call is safe to repeat, and it does not matter whether it was carried out."""
+    WRITE = enum.auto()
+    """It may have been applied. Further attempts with the same seq get its outcome."""
+
+
 class Latencies:
     """The latencies that a client has measured, by kind of call. Loop thread only."""
 
     def __init__(self) -> None:
-        self._peaks: dict[object, float] = {}
+        self._peaks: dict[Kind, float] = {}
         self._term: int | None = None
 
-    def peak(self, kind: object) -> float | None:
+    def peak(self, kind: Kind) -> float | None:
         """The longest recent latency of this kind, or else of another one, in seconds."""
         peak = self._peaks.get(kind)
         return max(self._peaks.values(), default=None) if peak is None else peak
 
-    def note(self, kind: object, seconds: float, term: int) -> None:
+    def note(self, kind: Kind, seconds: float, term: int) -> None:
         """Records the latency of a call that was answered in ``term``."""
         before, self._term = self._term, term
         # The first answer of a term may have waited for the election.
@@ -74,7 +86,7 @@ class Hedge:
     def __init__(
         self,
         latencies: Latencies,
-        kind: object,
+        kind: Kind,
         size: int | None,
         deadline: Deadline,
         *,
@@ -105,16 +117,21 @@ class Hedge:
         # An attempt that overtakes an older one may have waited for an election.
         if self._is_small and term is not None and next(iter(self._in_flight)) is endpoint:
             self._latencies.note(self._kind, clock.monotonic() - self._left(endpoint), term)
-        del self._in_flight[endpoint]
+        began = self._in_flight.pop(endpoint)
+        if any(began < at < self._busy_until(other) for other, at in self._in_flight.items()):
+            # A newer attempt has taken over, so this one needs no replacement.
+            self.attempts = len(self._in_flight)
 
     def remaining(self) -> float:
         """Seconds until the next attempt is due, while :attr:`may_add`."""
-        due = self._since + self._wait
+        busy_until = max(map(self._busy_until, self._in_flight), default=0.0)
+        due = max(self._since, busy_until) + self._wait
         if self._is_small and self.attempts == 1:
             (endpoint,) = self._in_flight
             peak = self._latencies.peak(self._kind)
             latency = endpoint.connect_took if peak is None else peak
-            due = min(due, self._left(endpoint) + max(_MARGIN * latency, _EARLY_MIN))
+            since = max(self._left(endpoint), busy_until)
+            due = min(due, since + max(_MARGIN * latency, _EARLY_MIN))
         return max(0.0, due - clock.monotonic())
 
     def is_due(self) -> bool:
@@ -128,6 +145,15 @@ class Hedge:
         self.attempts += 1
         self._wait *= 1.5
         self._since = clock.monotonic()
+
+    def _busy_until(self, endpoint: Endpoint) -> float:
+        """Until when the connection's transfers, of any call, explain this attempt's silence."""
+        link = endpoint.link
+        if link is None or (self._is_small and self._kind == Kind.WRITE):
+            return 0.0
+        sent, received = link.connection.sent_at, link.connection.received_at
+        # A request gets as long again to leave the path's buffers, and to reach the other nodes.
+        return received if self._is_small else max(received, 2 * sent - self._in_flight[endpoint])
 
     def _left(self, endpoint: Endpoint) -> float:
         """When this endpoint's attempt was started or its connection made, whichever is later."""

@@ -12,7 +12,7 @@ Invariants:
 - Both sides' windows bound the data in flight on a stream and on the connection. A handler returns
   window space with :meth:`Stream.consumed`.
 - Over TLS every request carries the token, and in plain text no request does.
-- An idle connection is probed, so that a hang is noticed.
+- An idle connection is probed, so that a hang is noticed. A connection that moves data is not idle.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ log = logging.getLogger("holdfast")
 
 _RECEIVE_BYTES = 256 << 10
 """How much is read from the socket at a time, in bytes."""
+_TRANSFER_BYTES_MIN = 1024
+"""Smallest read or write that counts as a transfer: more than a probe, less than a full packet."""
 
 PROBE_SECONDS = 1.0
 """Silence after which an open connection is probed."""
@@ -142,6 +144,10 @@ class Connection:
 
     def __init__(self, loop: Loop, sock: socket.socket, tls: Tls | None = None) -> None:
         self.credential = None if tls is None else tls.credential
+        self.sent_at = 0.0
+        """When an outgoing transfer last moved, by ``clock.monotonic``."""
+        self.received_at = 0.0
+        """When an incoming transfer last moved."""
         self._loop = loop
         self._sock = sock
         # Held while building, sending and parsing frames, never while calling handlers.
@@ -286,6 +292,8 @@ class Connection:
         except OSError as error:
             self.close(_said(error))
             return
+        if sent >= _TRANSFER_BYTES_MIN:
+            self.sent_at = clock.monotonic()
         if sent == len(self._out):
             self._out = bytearray()
         else:
@@ -409,6 +417,8 @@ class Connection:
 
     def _on_ready(self, events: int) -> None:
         if events & selectors.EVENT_WRITE:
+            # The socket was full, so the peer has accepted bytes. A probe may wait behind more.
+            self._heard, self._probed = clock.monotonic(), None
             with self._lock:
                 self._wants_write = False
                 self._flush()
@@ -430,6 +440,8 @@ class Connection:
             return
         self._heard = clock.monotonic()
         self._probed = None
+        if len(data) >= _TRANSFER_BYTES_MIN:
+            self.received_at = self._heard
         self._take_in_bytes(data)
 
     def _take_in_bytes(self, data: bytes) -> None:

@@ -100,6 +100,11 @@ class Pool:
             if endpoint.is_learned:
                 self.note_confirmed(endpoint.address)
 
+    @property
+    def is_discovering(self) -> bool:
+        """Whether an answer has started the search for the other nodes."""
+        return self._discovery is not None
+
     def in_order(self) -> list[Endpoint]:
         """All endpoints, in the order to try them.
 

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Callable, TypeVar
 
 from holdfast._engine import attempts, clock, loop, rpc, task
 from holdfast._engine.answer import raise_if_all_denied
-from holdfast._engine.attempts import Kind, Plan, Run
+from holdfast._engine.attempts import Plan, Run
 from holdfast._engine.ending import Ends
 from holdfast._engine.endpoint import ConnectError
+from holdfast._engine.hedge import Kind
 from holdfast._engine.pending import Pending
 from holdfast._engine.pool import Pool
 from holdfast._engine.session import Sessions

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast._engine import endpoint, hedge, loop
-from holdfast._engine.attempts import Kind
+from holdfast._engine.hedge import Kind
 
 pytestmark = pytest.mark.default_limits
 
@@ -133,3 +133,27 @@ def test_node_is_avoided_after_a_second_of_silence_in_all(caller):
     assert [is_avoided_after_calls_at_once() for _ in range(2)] == [False, False]
     caller.node.mark_good()
     assert [is_avoided_after_calls_at_once() for _ in range(3)] == [False, False, True]
+
+
+def moved(node, sent_at, received_at):
+    connection = SimpleNamespace(is_open=True, sent_at=sent_at, received_at=received_at)
+    node._link = SimpleNamespace(connection=connection)
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "wait"), [(Kind.WRITE, 1, 0.35), (Kind.READ, 1, 3.35), (Kind.WRITE, 1e6, 5)]
+)
+def test_transfer_delays_the_next_attempt_of_all_but_small_writes(caller, kind, size, wait):
+    moved(caller.node, caller.now + 2, caller.now + 3)
+    assert caller.wait(kind=kind, size=size) == wait
+
+
+def test_lost_attempt_is_not_replaced_while_a_newer_one_moves(caller):
+    call = caller.begin(size=1e6)
+    caller.now += 1
+    call.add_attempt()
+    call.note_sent(caller.other)
+    caller.now += 2
+    moved(caller.other, caller.now, 0)
+    call.note_landed(caller.node, None)
+    assert call.attempts == 1

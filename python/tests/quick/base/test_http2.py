@@ -563,3 +563,22 @@ def _echo(peer, calls):
                 if event.stream_ended:
                     peer.answer(event.stream_id, bodies.pop(event.stream_id))
                     calls -= 1
+
+
+def test_request_that_moves_outlasts_the_probe(monkeypatch):
+    patience = expiring(0.4)
+    monkeypatch.setattr(http2, "PROBE_SECONDS", 0.05)
+    monkeypatch.setattr(http2, "PROBE_TIMEOUT_SECONDS", patience)
+    with contextlib.closing(connected()) as pair:
+        taker, stream = call(pair, bytes(8 << 20))
+        pair.peer.send(*(WindowUpdateFrame(id_, 8 << 20) for id_ in (0, stream.id)))
+        for _ in range(15):
+            time.sleep(patience / 10)
+            moved = time.monotonic()
+            pair.peer._sock.recv(256 << 10)
+        wait_until(lambda: taker.end.done() or pair.connection.sent_at > moved, "more is sent")
+        assert not taker.end.done()
+        assert pair.connection.received_at == 0
+        pair.peer.send(*pair.peer.response(stream.id, bytes(2000)))
+        assert taker.fault() is None
+        assert pair.connection.received_at > moved

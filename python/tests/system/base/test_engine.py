@@ -19,7 +19,7 @@ import pytest
 
 from holdfast import BadRequest, Client, NotApplied, OutcomeUnknown, SessionExpired, Unavailable
 from holdfast._engine import cluster_id, hedge, rpc, task
-from holdfast._engine.attempts import Kind
+from holdfast._engine.hedge import Kind
 from holdfast._engine.session import UNDECIDED_MAX, Session
 from holdfast._wire import calls, state_pb2
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
