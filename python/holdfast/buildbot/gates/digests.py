@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from pathlib import PurePath
 from typing import Any
 
@@ -18,7 +19,7 @@ from holdfast.buildbot.core.definitions import Walk, masking
 Digests = dict[str, str]
 """The digests of a configuration's parts, by the names that users see."""
 
-VERSION = 2
+VERSION = 3
 """Rises when the same configuration gets other digests. Release 0.4.0 stored no version."""
 NAMED_MAX = 3
 """How many differences a sentence names."""
@@ -48,10 +49,10 @@ def digests_of(config: Any, salt: str, directory: str, host: str) -> Digests:
     """
     walk, found = Walk(masking(config.workers)), {}
     for its_name, root in _parts(config):
-        name, digest = its_name.replace(directory, ""), hashlib.sha256(salt.encode())
+        name, digest = _without(directory, its_name), hashlib.sha256(salt.encode())
         for part in walk.through(root, name):
             if isinstance(part, (str, PurePath)):
-                label = "" if part == host else str(part).replace(directory, "")
+                label = "" if part == host else _without(directory, str(part))
             elif isinstance(part, (int, float, bytes)):
                 label = repr(part)
             else:
@@ -59,6 +60,14 @@ def digests_of(config: Any, salt: str, directory: str, host: str) -> Digests:
             digest.update(ascii(label).encode())
         found[name] = digest.hexdigest()[:16]
     return found
+
+
+def _without(directory: str, text: str) -> str:
+    """Removes a directory where it is a whole path or its start, also after an option like -I."""
+    directory = directory.rstrip("/")
+    if directory not in text:
+        return text
+    return re.sub(rf"(?<![\w.~-])(-[A-Za-z]*)?{re.escape(directory)}(?!\.*[\w~+@-])", r"\1", text)
 
 
 def _parts(config: Any) -> list[tuple[str, Any]]:

@@ -45,3 +45,16 @@ def test_what_rightly_differs_is_ignored(change):
 )
 def test_other_differences_are_named(change, named):
     assert differences(digests(**change), digests()) == named
+
+
+@pytest.mark.parametrize("path", ["/srv/built", "/srv/a-1", "/srv/b.git", "/mnt/srv/a/out"])
+def test_path_that_only_contains_a_directory_is_the_same_on_both(path):
+    assert digests("a", command=f"ls {path}") == digests("b", command=f"ls {path}")
+
+
+@pytest.mark.parametrize(
+    "text", ["{}", "cd '{}'; ls", "-I{}/h", "file://{}", "P={0}:{0}", "in {}."]
+)
+def test_own_directory_is_ignored_inside_a_command(text):
+    a, b = (digests(host, command=text.format(f"/srv/{host}")) for host in "ab")
+    assert a == b
