@@ -12,6 +12,7 @@ from buildbot.config import ConfigErrors
 from buildbot.config.master import MasterConfig
 from buildbot.db.exceptions import DatabaseNotReadyError
 from buildbot.master import BuildMaster
+from buildbot.process.build import Build
 from twisted import logger
 from twisted.application import app
 from twisted.application.service import IServiceCollection
@@ -35,6 +36,8 @@ from holdfast.buildbot.supervised.ports import Ports
 from holdfast.buildbot.supervisor import directory, wire
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from holdfast.buildbot.core.cluster import ClusterSettings
     from holdfast.buildbot.core.supervision import Standing
     from holdfast.buildbot.supervised.connection import Connection
@@ -44,6 +47,8 @@ Call = Callable[..., Any]
 SLOT_MARK = "#twin-"
 """Separates Buildbot's name for the master from its slot."""
 BUILDS_SHOWN_MAX = 10
+REQUESTS_MAX = 1000
+"""How many running requests are reported. The oldest go first, because a retry keeps its id."""
 ERROR_MAX = 500
 """How many characters of a service's error are reported. The log has all of it."""
 
@@ -104,6 +109,7 @@ class Supervised:
         patches.wrap(master, adapter.master.RECONFIGURE, self._reconfigure)
         patches.wrap(master.db, adapter.supervised.SET_UP_DATABASE, self._set_up_database)
         patches.wrap(master.db.masters, adapter.supervised.FIND_MASTER_ID, self._find_id)
+        patches.wrap(Build, adapter.builds.START, self._start_build)
         connection.attach(
             on_orders=lambda: reactor.callFromThread(self._loop.wake),
             is_hung=lambda: self._standing is not None and self._layout.is_hung(),
@@ -234,6 +240,7 @@ class Supervised:
             builds=[f"{one.builder.name} #{one.number}" for one in builds[:BUILDS_SHOWN_MAX]],
             ages_s=[int(now - self._began[one.buildid]) for one in builds[:BUILDS_SHOWN_MAX]],
             build_count=len(running),
+            requests=_requests_of(running),
             has_machines=standing.has_machines,
             has_lease=None if standing.is_stopping else layout.has_lease,
             warnings=[*failures, *layout.warnings, *standing.warnings],
@@ -242,6 +249,11 @@ class Supervised:
             last_line="",
             **more,
         )
+
+    def _start_build(self, start: Call, build: Any) -> Any:
+        """The build may kill this master before the next pulse."""
+        self._connection.tell(requests=_requests_of({build, *running_builds(self._master)}))
+        return start(build)
 
     def _load(self, load: Call) -> Any:
         """Runs in a thread."""
@@ -342,6 +354,11 @@ _HALF_ACTIVE = re.compile(r"WARNING: ClusteredService\((.*)\) is only partially 
 The master's start succeeds anyway.
 """
 _OTHER_DATABASE = "the running masters use another database; this change needs a stop and a start"
+
+
+def _requests_of(builds: Iterable[Any]) -> dict[str, str]:
+    found = sorted((one.id, build.builder.name) for build in builds for one in build.requests)
+    return {str(request): builder for request, builder in found[:REQUESTS_MAX]}
 
 
 async def _awaited(work: Any) -> None:

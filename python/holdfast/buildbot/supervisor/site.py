@@ -23,6 +23,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Callable
 
 from holdfast.buildbot.supervisor import memory, occupancy, processes
+from holdfast.buildbot.supervisor.crashes import Crashes
 from holdfast.buildbot.supervisor.directory import STANDBY_LOG, note
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.node import Node
@@ -77,6 +78,7 @@ class Site:
         """The newest generation of which a master has finished its start."""
         self.crash: tuple[int, str] | None = None
         """The generation of the last started master that ended unexpectedly, and how it ended."""
+        self.crashes = Crashes()
         lock = occupancy.lock_name()
         self._orders = Orders(lock + secrets.token_hex(6), lock, is_foreground=is_foreground)
         """What all masters are told."""
@@ -167,6 +169,7 @@ class Site:
                 self._ended(twin, code)
         for twin in self.twins:
             self._watch(twin, seconds)
+        self.crashes.passed(seconds, (one.report for one in self.twins))
         if self.stop_signal is None:
             self._try_candidate()
             self._hurry()
@@ -205,11 +208,15 @@ class Site:
                 self._fall_back(self.failure)
         if why is not None:
             self._has_lost_one = True
+            self.crashes.add(twin.report)
             _kill(twin, why)
 
     def _ended(self, twin: Twin, code: int) -> None:
         twin.ended(code)
         self.twins.remove(twin)
+        # A draining master may crash too. A hung one was counted when it was killed.
+        if twin.signalled is None or (code and twin.signalled is not signal.SIGKILL):
+            self.crashes.add(twin.report)
         self._sweeper.watch([one.pid for one in self.twins])
         if twin.orders.is_trial and twin.role != STARTING:
             self._accept(twin)

@@ -8,6 +8,7 @@ import pytest
 from buildbot.config import ConfigErrors
 from buildbot.config.master import MasterConfig
 from buildbot.master import BuildMaster
+from buildbot.process.build import Build
 from twisted.application.service import Application
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
@@ -62,6 +63,7 @@ class Master(BuildMaster):
         self.ports, self.layout = Ports(), Layout()
         Pool(self, Database())
         monkeypatch.setattr(supervised, "Ports", lambda *_: self.ports)
+        monkeypatch.setattr(Build, "startBuild", nothing)
         self.twin = supervised.Supervised(self, supervisor, Patches())
 
     def loadConfig(self):  # noqa: N802
@@ -185,12 +187,22 @@ def test_report_has_the_ages_of_builds_and_the_digests_of_files(starting, superv
     (tmp_path / "master.cfg").touch()
     starting.configure()
     job = starting.botmaster.builders["job"] = SimpleNamespace(name="job")
-    job.building = [SimpleNamespace(builder=job, number=x, buildid=x) for x in (2, None, 1)]
+    job.building = [
+        SimpleNamespace(builder=job, number=x, buildid=x, requests=[]) for x in (2, None, 1)
+    ]
     starting.become(ACTIVE)
     report = supervisor.report
     assert (report.builds, report.ages_s, report.build_count) == (["job #1", "job #2"], [0, 0], 3)
     assert report.files["master.cfg"] == "e3b0c44298fc"
     assert report.files["the loaded configuration"] == "digest"
+
+
+def test_oldest_requests_are_reported_before_their_build_starts(master, supervisor):
+    ids, build = range(supervised.REQUESTS_MAX + 1), Build.__new__(Build)
+    build.builder = SimpleNamespace(name="job")
+    build.requests = [SimpleNamespace(id=one) for one in reversed(ids)]
+    build.startBuild(None)
+    assert supervisor.report.requests == dict.fromkeys(map(str, ids[:-1]), "job")
 
 
 def test_errors_that_buildbot_only_logs_are_reported(master, supervisor):

@@ -9,7 +9,7 @@ import re
 
 import pytest
 
-from holdfast.buildbot.supervisor import status
+from holdfast.buildbot.supervisor import crashes, status
 from holdfast.buildbot.supervisor.wire import CONFIGURATION, FAILED_TO_ACTIVATE
 
 
@@ -94,3 +94,27 @@ def test_configuration_that_differs_at_each_load_is_named_only_after_a_crash(mac
         heir.says(files={CONFIGURATION: digest})
         machine.wait()
         assert machine.warnings() == ""
+
+
+@pytest.mark.parametrize("how", ["exit", "hang"])
+def test_request_that_was_running_at_three_crashes_is_named_until_it_has_ended(machine, how):
+    active, standby = machine.pair()
+    for nth in range(3):
+        assert machine.warnings() == ""
+        active.says(requests={"7": "job", str(nth % 2): "innocent"})
+        machine.wait()
+        active.exits(0) if how == "exit" else setattr(active, "is_stopped", True)
+        machine.wait(30)
+        active, standby = standby.leads(), machine.all[-1].stands_by()
+    for requests in ({"7": "job"}, {}):
+        assert "lost 3 times, each time while running request 7 of 'job'. " in shown(machine)[-1]
+        active.says(requests=requests)
+        machine.wait(int(crashes.SHOWN_S), step=10)
+    assert machine.warnings() == ""
+
+
+@pytest.mark.parametrize(("code", "is_named"), [(0, False), (-11, True)])
+def test_draining_master_counts_only_if_it_crashes(machine, monkeypatch, code, is_named):
+    monkeypatch.setattr(crashes, "CRASHES_MIN", 1)
+    machine.trio()[0].says(requests={str(nth): "job" for nth in range(11)}).exits(code)
+    assert ("request 9 of 'job' and 1 more" in shown(machine)[-1]) is is_named
