@@ -6,30 +6,47 @@ their requests claimed: ``unclaimBuildRequests`` frees only the caller's own cla
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import sqlalchemy as sa
 from buildbot.process.results import RETRY
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.unfinished import unfinished
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
 
-def queues(conn: sa.Connection, model: Any) -> dict[str, tuple[float, ...]]:
-    """Returns the builders that have unclaimed requests, with Buildbot's sort key. Blocks."""
-    requests, claims = model.buildrequests.c, model.buildrequest_claims.c
-    builders = model.builders.c
+class Queue(NamedTuple):
+    """A builder's unclaimed requests."""
+
+    rank: tuple[float, ...]
+    """Buildbot's key for sorting the builders."""
+    summary: tuple[int, ...]
+    """Changes when a request comes or goes."""
+
+
+def is_waiting(model: Any) -> Any:
+    """Returns the condition for a request that is neither complete nor claimed."""
+    claims = model.buildrequest_claims.c
+    # With NOT EXISTS or a join, PostgreSQL may read the claims of all finished requests.
+    claim = sa.select(claims.brid).where(claims.brid == model.buildrequests.c.id)
+    return sa.and_(unfinished(model.buildrequests), claim.scalar_subquery().is_(None))
+
+
+def queues(conn: sa.Connection, model: Any) -> dict[str, Queue]:
+    """Returns the queues that are not empty, by their builders' names. Blocks."""
+    requests, builders = model.buildrequests.c, model.builders.c
     query = sa.select(
-        builders.name, sa.func.max(requests.priority), sa.func.min(requests.submitted_at)
-    ).where(
-        requests.builderid == builders.id,
-        requests.complete == 0,
-        ~sa.exists().where(claims.brid == requests.id),
+        sa.select(builders.name).where(builders.id == requests.builderid).scalar_subquery(),
+        sa.func.max(requests.priority),
+        sa.func.min(requests.submitted_at),
+        sa.func.count(),
+        sa.func.sum(requests.id),
     )
-    rows = conn.execute(query.group_by(builders.id, builders.name))
-    return {name: (-priority, since) for name, priority, since in rows}
+    rows = conn.execute(query.where(is_waiting(model)).group_by(requests.builderid))
+    return {name: Queue((-priority, since), tuple(rest)) for name, priority, since, *rest in rows}
 
 
 async def settle(master: BuildMaster, masterid: int) -> list[int]:

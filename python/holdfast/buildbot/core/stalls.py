@@ -28,7 +28,10 @@ if TYPE_CHECKING:
 CHECK_S = 30.0
 STALLED_S = 300.0
 ASK_S = 240.0
-"""When the distributor is asked for a pass. Without one, a refused request looks like a stall."""
+"""When the distributor is asked for a pass. Without one, a refused request looks like a stall.
+
+A pass over a long queue is slow, so it is not repeated until the queue or its free workers change.
+"""
 
 Progress = dict[str, object]
 """For each name that has work: a value that changes when it makes progress."""
@@ -52,6 +55,10 @@ class Stalls:
     def __init__(self, master: BuildMaster, is_working: Callable[[], bool]) -> None:
         self._master = master
         self._is_working = is_working
+        self._queues: dict[tuple[str, object], int] = {}
+        """How many passes each builder had when its present queue and workers were first seen."""
+        self._refused: set[str] = set()
+        """The builders that have had a pass since then."""
         self._checks = {DISTRIBUTOR: _Check(DISTRIBUTOR, self._distributed, self._ask_for_pass)}
         self.loop = Loop(master.reactor, "looking for stalls", self._round, CHECK_S)
 
@@ -95,10 +102,16 @@ class Stalls:
         return {name: one for name, one in progress.items() if name not in disabled}
 
     def _ask_for_pass(self) -> None:
+        botmaster = self._master.botmaster
         for name in self._checks[DISTRIBUTOR].still_for(ASK_S):
-            if free := self._free_workers(name):
-                # This takes the same way as a login, so it also meets what blocks that way.
-                self._master.botmaster.maybeStartBuildsForWorker(free[0].worker.name)
+            if name not in self._refused and (free := self._free_workers(name)):
+                if any(
+                    one.name in self._refused for one in botmaster.getBuildersForWorker(free[0])
+                ):
+                    botmaster.maybeStartBuildsForBuilder(name)
+                else:
+                    # This takes the same way as a login, so it also meets what blocks that way.
+                    botmaster.maybeStartBuildsForWorker(free[0])
                 return
 
     async def _distributed(self) -> Progress:
@@ -106,11 +119,17 @@ class Stalls:
         if gate is None or not master.botmaster.builders:
             return {}
         waiting = await master.db.pool.do(requests.queues, master.db.model)
-        return dict.fromkeys(filter(self._free_workers, waiting), gate.moves)
+        free = {name: its for name in waiting if (its := frozenset(self._free_workers(name)))}
+        present = [(name, (waiting[name], its)) for name, its in free.items()]
+        self._queues = {one: self._queues.get(one, gate.passes[one[0]]) for one in present}
+        self._refused = {name for (name, _), n in self._queues.items() if gate.passes[name] > n}
+        # A pass that has begun may still hang.
+        is_busy = master.botmaster.brd.active or gate.unanswered(0)
+        return dict.fromkeys(free if is_busy else free.keys() - self._refused, gate.moves)
 
-    def _free_workers(self, builder_name: str) -> list[Any]:
+    def _free_workers(self, builder_name: str) -> list[str]:
         builder = self._master.botmaster.builders.get(builder_name)
-        return [x for x in builder.getAvailableWorkers() if x.worker] if builder else []
+        return [x.worker.name for x in builder.getAvailableWorkers() if x.worker] if builder else []
 
 
 class _Check:

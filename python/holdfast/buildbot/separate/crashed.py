@@ -10,6 +10,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.activity import claim_now, running
 from holdfast.buildbot.core import requests
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.unfinished import unfinished
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -101,6 +102,6 @@ def _thd_claimants(conn: sa.Connection, model: Any, me: int) -> list[int]:
     gone = sa.select(masters.id).where(
         masters.active == 0, masters.id != me, masters.id.not_in(building)
     )
-    incomplete = sa.select(requested.id).where(requested.complete == 0)
+    incomplete = sa.select(requested.id).where(unfinished(model.buildrequests))
     is_orphan = sa.and_(claims.masterid.in_(gone), claims.brid.in_(incomplete))
     return list(conn.scalars(sa.select(claims.masterid).where(is_orphan).distinct()))

@@ -13,6 +13,8 @@ import sqlalchemy as sa
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop
+from holdfast.buildbot.core.requests import is_waiting
+from holdfast.buildbot.core.unfinished import unfinished
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -89,13 +91,13 @@ class Backlog:
 
     async def _read_queues(self) -> None:
         model = self._master.db.model
-        requests, claims = model.buildrequests.c, model.buildrequest_claims.c
+        requests, builds = model.buildrequests.c, model.builds.c
         # Only its build shows that a request was claimed and freed between two sweeps.
-        summary = (sa.func.count(), sa.func.sum(requests.id), sa.func.max(model.builds.c.id))
+        tries = sa.select(sa.func.count()).where(builds.buildrequestid == requests.id)
+        summary = (sa.func.count(), sa.func.sum(requests.id), sa.func.sum(tries.scalar_subquery()))
         query = (
             sa.select(requests.builderid, *summary)
-            .outerjoin(model.builds, model.builds.c.buildrequestid == requests.id)
-            .where(requests.complete == 0, ~sa.exists().where(claims.brid == requests.id))
+            .where(is_waiting(model))
             .group_by(requests.builderid)
         )
         rows = await self._master.db.pool.do(lambda conn: conn.execute(query).all())
@@ -117,9 +119,11 @@ class Backlog:
         model = self._master.db.model
         buildsets, requests = model.buildsets.c, model.buildrequests.c
         query = sa.select(buildsets.id).where(
-            buildsets.complete == 0,
+            unfinished(model.buildsets),
             buildsets.submitted_at > int(self._master.reactor.seconds()) - BUILDSET_AGE_MAX_S,
-            ~sa.exists().where(requests.buildsetid == buildsets.id, requests.complete == 0),
+            buildsets.id.not_in(
+                sa.select(requests.buildsetid).where(unfinished(model.buildrequests))
+            ),
         )
         for bsid in await self._master.db.pool.do(lambda conn: conn.scalars(query).all()):
             await self._master.data.updates.maybeBuildsetComplete(bsid)

@@ -15,6 +15,7 @@ from buildbot.process.results import CANCELLED, RETRY
 from holdfast.buildbot.adapter.gate import Gate, Hold, Request
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.unfinished import unfinished
 from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ def awaited(model: Any) -> Any:
     """Returns a query for the unfinished requests that were waited for, joined with the parents."""
     requests, buildsets, parents = model.buildrequests.c, model.buildsets.c, model.builds.c
     return sa.select(requests.id, parents.buildrequestid, parents.results).where(
-        requests.complete == 0,
+        unfinished(model.buildrequests),
         requests.waited_for == 1,
         requests.buildsetid == buildsets.id,
         buildsets.parent_buildid == parents.id,

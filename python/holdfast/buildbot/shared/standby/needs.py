@@ -14,6 +14,7 @@ import sqlalchemy as sa
 from buildbot.locks import RealMasterLock, WorkerLock
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.unfinished import unfinished
 from holdfast.buildbot.gates.builds import running_builds
 
 if TYPE_CHECKING:
@@ -147,15 +148,15 @@ def _configured(access: Any, worker: str) -> str:
 def _read(conn: sa.Connection, model: Any) -> tuple[list[Running], list[Child]]:
     requests, builds, buildsets = model.buildrequests.c, model.builds.c, model.buildsets.c
     builder, worker = model.builders.c, model.workers.c
-    unfinished = (requests.complete == 0, requests.builderid == builder.id)
+    is_open = (unfinished(model.buildrequests), requests.builderid == builder.id)
     running = sa.select(builds.id, requests.id, builder.name, worker.name).where(
-        *unfinished,
+        *is_open,
         builds.buildrequestid == requests.id,
         builds.results.is_(None),
         builds.workerid == worker.id,
     )
     children = sa.select(requests.id, buildsets.parent_buildid, builder.name).where(
-        *unfinished,
+        *is_open,
         requests.waited_for == 1,
         requests.buildsetid == buildsets.id,
         buildsets.parent_buildid.is_not(None),

@@ -4,11 +4,10 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 from buildbot.locks import MasterLock
-from twisted.internet import task
+from buildbot.schedulers.forcesched import ForceScheduler
+from twisted.internet import defer, task
 
 from holdfast.buildbot.core import stalls
 from holdfast.buildbot.supervisor import status
@@ -100,14 +99,29 @@ def test_paused_worker_is_no_stall(site):
     assert not a.steps
 
 
-def test_refusal_is_no_stall_and_costs_one_pass(site):
-    refuse = Mock(return_value=False)
-    a = site.start("a", builders=lambda: [builder(canStartBuild=lambda *_: refuse())])
-    a.hook("r")
-    refuse.reset_mock()
+def test_refusal_is_no_stall_and_costs_one_pass_until_its_own_queue_changes(site):
+    asked, names = [], ["job", "other"]
+    a = site.start(
+        "a",
+        builders=lambda: [builder(x, canStartBuild=lambda *_, x=x: asked.append(x)) for x in names],
+        schedulers=lambda: [scheduler("other"), ForceScheduler(name="force", builderNames=["job"])],
+    )
+    a.force("r")
+    for wanted in (names, ["other", "other"]):
+        a.hook("r"), asked.clear()
+        assert_no_stall(site)
+        assert sorted(asked) == wanted
+
+
+@pytest.mark.parametrize("function", ["canStartBuild", "prioritizeBuilders"])
+def test_later_pass_that_hangs_on_a_refused_queue_is_a_stall(site, function):
+    a = site.start("a", builders=lambda: [builder(canStartBuild=lambda *_: False)])
+    a.hook("r"), site.wait(LONG_S)
+    owner = a.master.config.builders[0] if function == "canStartBuild" else a.master.config
+    setattr(owner, function, lambda *_: defer.Deferred())
+    a.master.botmaster.maybeStartBuildsForBuilder("job")
     site.wait(LONG_S)
-    assert refuse.call_count == 1
-    assert_no_stall(site)
+    assert "stalled distributor" in site.log
 
 
 def test_long_pass_over_a_long_queue_is_no_stall(site):
