@@ -13,7 +13,7 @@ from buildbot.process.results import CANCELLED, RETRY
 from buildbot.util.sautils import hash_columns
 
 from holdfast.buildbot.separate.checkpoints.journal import part
-from holdfast.buildbot.separate.checkpoints.tables import STAMP
+from holdfast.buildbot.separate.checkpoints.tables import STAMP, UNFINISHED
 
 if TYPE_CHECKING:
     from holdfast.buildbot.separate.checkpoints.journal import Checkpoint
@@ -58,10 +58,10 @@ def free(tables: Tables) -> None:
     """
     is_awaited = """parent_buildid is not null and exists (
         select 1 from buildrequests where buildsetid = buildsets.id and waited_for)"""
-    awaited = f"select id from buildsets where complete = 0 and {is_awaited}"
+    awaited = f"select id from buildsets where {UNFINISHED} and {is_awaited}"
     _cancel(tables, "buildrequests", f"buildsetid in ({awaited})")
     _cancel(tables, "buildsets", is_awaited)
-    unfinished = "select id from buildrequests where complete = 0"
+    unfinished = f"select id from buildrequests where {UNFINISHED}"
     tables.run(f"delete from buildrequest_claims where brid in ({unfinished})")
 
 
@@ -76,14 +76,14 @@ def drop(tables: Tables) -> None:
 
 def ripe(tables: Tables) -> list[int]:
     """Returns the incomplete buildsets whose requests have all ended."""
-    query = f"select id from buildsets where complete = 0 and {_HAS_NO_REQUEST}"
+    query = f"select id from buildsets where {UNFINISHED} and {_HAS_NO_REQUEST}"
     return sorted(one for (one,) in tables.run(query))
 
 
 def number_builders(tables: Tables, checkpoint: Checkpoint) -> None:
     """Gives the builders the site's ids. Buildbot numbers them in the order of a set."""
     wanted = {name: int(one["id"]) for name, one in part(checkpoint, "builder").items()}
-    for name in wanted:
+    for name in sorted(wanted.keys() - builder_ids(tables).keys(), key=wanted.__getitem__):
         tables.named("builders", name)
     own, taken = builder_ids(tables), set(wanted.values())
     spare, moves = max([0, *taken, *own.values()]), {}
@@ -110,7 +110,7 @@ def builder_ids(tables: Tables) -> dict[str, int]:
 
 def _cancel(tables: Tables, table: str, where: str, *values: Any) -> int:
     statement = f"""update {table} set complete = 1, results = {CANCELLED}, complete_at = ?
-        where complete = 0 and {where}"""
+        where {UNFINISHED} and {where}"""
     return tables.db.execute(statement, (int(time.time()), *values)).rowcount
 
 

@@ -125,6 +125,7 @@ class Duties:
         failed = [f"the service {name!r} has failed to start" for name in self._services.failures()]
         failed += [f"cannot open the port {one}" for one in self._ports.failing()]
         failed += self._schedulers.warnings()
+        failed += self.role.tenure.warnings() if self.role.tenure else []
         held = [*self._builds.warnings, *self._intake.warnings(), *self._interrupted.warnings()]
         return [*filter(None, [self.role.obstacle]), *failed, *held]
 

@@ -8,10 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.separate.checkpoints.records import PIECE_BYTES, Unreadable, pack, text_of
+from holdfast.buildbot.separate.checkpoints.records import (
+    PIECE_BYTES,
+    Unreadable,
+    joined,
+    pack,
+    value_of,
+)
 from holdfast.errors import LimitReached
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from holdfast.buildbot.separate.checkpoints.records import Shelf
     from holdfast.changesources import Fence
 
@@ -40,8 +48,10 @@ class Journal:
         self._chain: dict[str, list[str]] = {}
         """The keys of the last base and of the records after it, by record."""
         self._garbage: list[str] = []
-        self._written: Checkpoint | None = None
-        """The checkpoint that the chain holds; None if there is no chain."""
+        self._found: Checkpoint | None = None
+        """The checkpoint that was read, until one is written."""
+        self._written: dict[str, str] | None = None
+        """The entries that the chain holds, once this journal has written."""
         self._spare_bytes = -1
         """How many bytes may be added before the differences outweigh their base.
 
@@ -72,25 +82,32 @@ class Journal:
         except (KeyError, TypeError, ValueError) as error:
             raise Unreadable(f"a record is missing or damaged: {error!r}") from error
         self._garbage = [k for one in records if one.name not in self._chain for k in one.pieces]
-        self._written = found if contents else None
+        self._found = found if contents else None
         return found
 
-    async def write(self, checkpoint: Checkpoint, fence: Fence) -> None:
-        """Stores a checkpoint, or raises the client's error."""
-        before = self._written
+    async def write(
+        self, texts: dict[str, str], fence: Fence, changed: Collection[str] | None = None
+    ) -> None:
+        """Stores a checkpoint whose entries are JSON, or raises the client's error.
+
+        If given, ``changed`` has each key that may differ from the last successful write.
+        """
+        before = self._written or {}
+        keys = {*before, *texts} if changed is None else changed
         # Only a base frees the space of what is gone.
-        gone = [one for key, one in (before or {}).items() if key not in checkpoint]
-        self._spare_bytes -= len(text_of(gone))
-        if before is not None and len(self._chain) % RECORDS_MAX and self._spare_bytes >= 0:
-            await self._append(before, checkpoint, fence)
+        self._spare_bytes -= sum(len(before.get(key, "")) for key in keys if key not in texts)
+        if len(self._chain) % RECORDS_MAX and self._spare_bytes >= 0:
+            await self._append(before, texts, keys, fence)
             return
         try:
-            await self._append(None, checkpoint, fence)
+            await self._append(None, texts, texts, fence)
         except LimitReached:
-            if before is None:
+            if self._found is not None:
+                before, keys = _alike(self._found, texts), {*self._found, *texts}
+            elif self._written is None:
                 raise
             # A difference may still fit, and let the site work its queue off.
-            await self._append(before, checkpoint, fence)
+            await self._append(before, texts, keys, fence)
             self._spare_bytes = PIECE_BYTES
 
     async def sweep(self, fence: Fence) -> None:
@@ -103,25 +120,41 @@ class Journal:
         self._proofs += 1
         await self._shelf.put({"step": b"[%d,%d]" % (fence.token, self._proofs)}, fence)
 
-    async def _append(self, before: Checkpoint | None, now: Checkpoint, fence: Fence) -> None:
+    async def _append(
+        self,
+        before: dict[str, str] | None,
+        now: dict[str, str],
+        keys: Collection[str],
+        fence: Fence,
+    ) -> None:
         await self.sweep(fence)
         self._number += 1
         name, old = f"{self._number:012x}", before or {}
-        put = {key: one for key, one in now.items() if _differs(old.get(key), one)}
+        put = {key: now[key] for key in keys if key in now and now[key] != old.get(key)}
         follows = None if before is None else max(self._chain)
-        gone = list(old.keys() - now.keys())
-        pieces = pack(name, {"follows": follows, "put": put, "gone": gone})
+        gone = [key for key in keys if key in old and key not in now]
+        pieces = pack(name, {"follows": follows, "gone": gone}, put=joined(put))
         spare_bytes, self._spare_bytes, self._garbage = self._spare_bytes, -1, list(pieces)
         await self._shelf.put(pieces, fence)
-        self._written, self._garbage, size = now, [], sum(map(len, pieces.values()))
+        old.update(put)
+        for key in gone:
+            del old[key]
+        self._found, self._written = None, old
+        self._garbage, size = [], sum(map(len, pieces.values()))
         if before is None:
-            self._garbage = [key for keys in self._chain.values() for key in keys]
+            self._garbage = [key for its in self._chain.values() for key in its]
             self._chain, self._spare_bytes = {}, max(size, PIECE_BYTES)
         else:
             self._spare_bytes = spare_bytes - size
         self._chain[name] = list(pieces)
 
 
-def _differs(old: Any, new: Any) -> bool:
-    """Most entries are the same object in both checkpoints."""
-    return old is not new and bool(old != new)
+def _alike(found: Checkpoint, texts: dict[str, str]) -> dict[str, str]:
+    """Returns a text for each entry that was found; it is empty if the entry has changed.
+
+    Compares values, because the databases of a site may order their columns differently.
+    """
+    return {
+        key: texts[key] if key in texts and value_of(texts[key]) == one else ""
+        for key, one in found.items()
+    }

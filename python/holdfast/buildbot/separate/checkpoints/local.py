@@ -6,7 +6,6 @@ heartbeat, and each transaction that raises one of them renews it.
 
 from __future__ import annotations
 
-import json
 import secrets
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
@@ -15,9 +14,10 @@ import sqlalchemy as sa
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import is_outage
-from holdfast.buildbot.separate.checkpoints.records import CLASS, text_of
+from holdfast.buildbot.separate.checkpoints.records import CLASS, text_of, value_of
 from holdfast.buildbot.separate.checkpoints.succession import Membership, Own
 from holdfast.buildbot.separate.checkpoints.tables import IDS, Tables
+from holdfast.buildbot.separate.checkpoints.touches import Touches
 
 if TYPE_CHECKING:
     from buildbot.db.pool import DBThreadPool
@@ -39,12 +39,17 @@ def get(tables: Tables, key: str) -> Any:
     """Returns one of the plugin's values, or None."""
     query = """select value_json from objects o join object_state s on objectid = o.id
         where o.name = ? and class_name = ? and s.name = ?"""
-    return json.loads(tables.value(query, *_OBJECT.values(), key) or "null")
+    return value_of(tables.value(query, *_OBJECT.values(), key) or "null")
 
 
 def put(tables: Tables, key: str, value: Any) -> None:
     """Stores one of the plugin's values."""
-    row = {"objectid": tables.find("objects", _OBJECT), "name": key, "value_json": text_of(value)}
+    put_text(tables, key, text_of(value))
+
+
+def put_text(tables: Tables, key: str, text: str) -> None:
+    """As :func:`put`, for a value that is JSON already."""
+    row = {"objectid": tables.find("objects", _OBJECT), "name": key, "value_json": text}
     tables.put("object_state", row)
 
 
@@ -98,6 +103,9 @@ class Local:
         self._pool = pool
         self.writes = 0
         """Rises with each statement that may change a checkpoint."""
+        self.touches = Touches()
+        self.seconds: Callable[[], float] = pool.reactor.seconds
+        """The clock of the times in Buildbot's rows."""
         self.floor = 0
         """The lowest id for a new row."""
         self.numbers: dict[int, int] = {}
@@ -130,6 +138,7 @@ class Local:
         table = _written_by(statement)
         if table is not None and table not in _UNREAD:
             self.writes += 1
+            self.touches.follow(conn, table)
         if table in IDS and statement.is_insert and not rows:
             # SQLite counts on from the highest id.
             if self.floor and _tables(conn).tops()[table] < self.floor:

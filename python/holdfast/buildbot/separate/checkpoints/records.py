@@ -64,7 +64,7 @@ class Record:
         inflating = zlib.decompressobj()
         try:
             data = b"".join(base64.b64decode(one[1:-1]) for one in self.pieces.values())
-            content = dict(json.loads(inflating.decompress(data, RECORD_BYTES_MAX)))
+            content = dict(value_of(inflating.decompress(data, RECORD_BYTES_MAX)))
         except (ValueError, TypeError, RecursionError, zlib.error) as error:
             raise Unreadable(f"record {self.name} is damaged: {error}") from error
         if content.get("format") != FORMAT:
@@ -74,16 +74,35 @@ class Record:
 
 def text_of(value: Any) -> str:
     """Returns JSON. Buildbot also takes bytes for a text, and a set for a list."""
-    return json.dumps(value, separators=(",", ":"), default=_plain)
+    return _ENCODER.encode(value)
+
+
+def joined(texts: dict[str, str]) -> str:
+    """Returns the JSON object whose values are these JSON texts."""
+    parts = [one for key, text in texts.items() for one in (",", text_of(key), ":", text)]
+    return "".join(["{", *parts[1:], "}"])
+
+
+def value_of(text: str | bytes) -> Any:
+    """Parses JSON of any size, without stopping the thread that renews the lease."""
+    # The parser holds the interpreter's lock until it calls a function written in Python.
+    return json.loads(text, object_hook=lambda one: one)
 
 
 def _plain(value: Any) -> Any:
     return value.decode(errors="replace") if isinstance(value, bytes) else list(value)
 
 
-def pack(name: str, content: dict[str, Any]) -> dict[str, bytes]:
-    """Returns the pieces of a record, by their keys. The name has hexadecimal digits."""
-    text = text_of({"format": FORMAT, **content}).encode()
+_ENCODER = json.JSONEncoder(separators=(",", ":"), default=_plain)
+
+
+def pack(name: str, content: dict[str, Any], **texts: str) -> dict[str, bytes]:
+    """Returns the pieces of a record, by their keys.
+
+    The name has hexadecimal digits. ``texts`` are further fields, which are JSON already.
+    """
+    fields = {key: text_of(one) for key, one in {"format": FORMAT, **content}.items()}
+    text = joined({**fields, **texts}).encode()
     if len(text) > RECORD_BYTES_MAX:
         message = f"a record has {len(text):,} bytes; the limit is {RECORD_BYTES_MAX:,}"
         raise LimitReached("RECORD_TOO_LARGE", message, {})

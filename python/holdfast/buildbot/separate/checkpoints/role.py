@@ -23,6 +23,7 @@ from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of
 from holdfast.buildbot.separate.checkpoints import notices
 from holdfast.buildbot.separate.checkpoints.succession import Verdict, is_replaced, judge
+from holdfast.buildbot.separate.checkpoints.suspects import STRIKES_MAX, suspects
 from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 from holdfast.errors import HoldfastError, LimitReached
 
@@ -258,8 +259,9 @@ class Role:
         vacant_s = now - self._vacancy[1] if self._vacancy[0] == last else math.inf
         if head.master != me and head.is_suspect and vacant_s < SUSPECT_S:
             self._say(
-                f"leaves the role to {head.master} for {SUSPECT_S:g} s, because one of its builds "
-                f"has been cut off with a master three times. Not to wait, {self._duties.how(KEEP)}"
+                f"leaves the role to {head.master} for {SUSPECT_S:g} s, because a master was lost "
+                f"three times, each time while running {suspects(look.checkpoint, STRIKES_MAX)}. "
+                f"Not to wait, {self._duties.how(KEEP)}"
             )
             return not self._is_chosen()
         self._say(None)

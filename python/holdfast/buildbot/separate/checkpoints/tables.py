@@ -5,15 +5,18 @@ SQLAlchemy would take several times as long for the many small statements of an 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
 from buildbot.db.model import Model
 from buildbot.util.sautils import hash_columns
 
+from holdfast.buildbot.core.unfinished import ON_SQLITE
 from holdfast.buildbot.separate.checkpoints.records import Unreadable
 
 if TYPE_CHECKING:
     import sqlite3
+    from collections.abc import Iterable, Iterator
 
 Row = dict[str, Any]
 
@@ -21,7 +24,17 @@ IDS = {"changes": "changeid", "buildsets": "id", "buildrequests": "id", "builds"
 """The tables whose ids have one meaning in all databases of a site, besides ``builders``."""
 STAMP = ("branch", "revision", "repository", "project", "codebase")
 """The columns of a source stamp, in the order in which Buildbot hashes them."""
+UNFINISHED = ON_SQLITE.format("complete")
+"""Finds the incomplete requests or buildsets through their index."""
+VALUES_MAX = 500
+"""The most values in one statement. SQLite before 3.32 allows 999."""
 _COLUMNS = {name: set(table.c.keys()) for name, table in Model.metadata.tables.items()}
+
+
+def batches(values: Iterable[Any]) -> Iterator[list[Any]]:
+    """Yields sorted values, as many at a time as fit into a statement."""
+    ordered = sorted(values)
+    return (ordered[at : at + VALUES_MAX] for at in range(0, len(ordered), VALUES_MAX))
 
 
 class Tables:
@@ -38,11 +51,23 @@ class Tables:
         """Returns the first value of the first row, or None."""
         return next(iter(self.run(query, *values)), (None,))[0]
 
-    def rows(self, table: str, key: str, value: Any, *without: str) -> list[Row]:
-        """Returns the rows that have a value in the column ``key``, which is left out."""
-        cursor = self.db.execute(f"select * from {table} where {key} = ?", [value])
-        names, hidden = [one[0] for one in cursor.description], (key, *without)
-        return [{n: one for n, one in zip(names, row) if n not in hidden} for row in cursor]
+    def among(self, query: str, values: Iterable[Any]) -> list[Any]:
+        """Returns the rows of a query in which ``{}`` stands for a list of any length."""
+        return [row for cursor in self._cursors(query, values) for row in cursor]
+
+    def rows(
+        self, table: str, key: str, values: Iterable[int], *without: str
+    ) -> defaultdict[int, list[Row]]:
+        """Returns the rows for each value of the column ``key``, which is left out."""
+        found = defaultdict(list)
+        for cursor in self._cursors(f"select * from {table} where {key} in ({{}})", values):
+            names = [one[0] for one in cursor.description]
+            for fields in cursor:
+                row = dict(zip(names, fields))
+                for name in without:
+                    del row[name]
+                found[row.pop(key)].append(row)
+        return found
 
     def has(self, table: str, id_: int | None) -> bool:
         """Whether one of the tables of :data:`IDS` has an id."""
@@ -70,3 +95,7 @@ class Tables:
     def named(self, table: str, name: str) -> int:
         """As :meth:`find`, for a builder or a scheduler."""
         return self.find(table, {"name_hash": hash_columns(name)}, name=name)
+
+    def _cursors(self, query: str, values: Iterable[Any]) -> Iterator[sqlite3.Cursor]:
+        for some in batches(values):
+            yield self.db.execute(query.format(",".join("?" * len(some))), some)

@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 import secrets
+import sys
 
 import pytest
 from twisted.internet import defer
@@ -40,6 +41,10 @@ def stored(client):
     return Failing(client.context, "records")
 
 
+def write(writer, checkpoint):
+    wait(writer.write, {key: json.dumps(one) for key, one in checkpoint.items()}, None)
+
+
 def read(stored):
     return wait(Journal(stored).read)
 
@@ -53,7 +58,7 @@ def test_reader_sees_a_whole_checkpoint_after_any_failure(stored, monkeypatch):
         now[str(chance.randrange(6))] = chance.randbytes(40).hex()
         stored.pieces = chance.choice([None] * 9 + [0, 1, 99])
         try:
-            wait(writer.write, now, None)
+            write(writer, now)
             confirmed = now
         except HoldfastError:
             pass
@@ -72,28 +77,28 @@ def test_large_changes_pass_through_a_small_quota():
         stored = Shelf(client.context, "journal")
         writer, text = Journal(stored), secrets.token_urlsafe(375_000)
         for nth in range(10):
-            wait(writer.write, {str(nth - 1): text, str(nth): text}, None)
+            write(writer, {str(nth - 1): text, str(nth): text})
         with pytest.raises(LimitReached):
-            wait(writer.write, dict.fromkeys("abcdefghi", text), None)
-        wait(writer.write, {"small": 1}, None)
+            write(writer, dict.fromkeys("abcdefghi", text))
+        write(writer, {"small": 1})
         # No second base fits beside this one.
-        wait(writer.write, large := dict.fromkeys("abcde", text), None)
+        write(writer, large := dict.fromkeys("abcde", text))
         writer = Journal(stored)
-        wait(writer.read), wait(writer.write, {**large, "heir": 1}, None)
-        wait(writer.write, {"last": text}, None)
+        wait(writer.read), write(writer, {**large, "heir": 1})
+        write(writer, {"last": text})
         assert list(read(stored)) == ["last"]
 
 
 def test_record_has_only_the_entries_that_have_changed(stored):
     writer = Journal(stored)
     for nth in range(2):
-        wait(writer.write, {"same": [], "other": nth}, None)
+        write(writer, {"same": [], "other": nth})
     assert wait(stored.records)[-1].content()["put"] == {"other": 1}
 
 
 def test_every_write_carries_the_fence(stored, client):
     stale, writer = Fence(client.changesources.find_id("role"), 1), Journal(stored)
-    for call, *arguments in ([writer.write, {"a": 1}], [writer.sweep], [writer.prove]):
+    for call, *arguments in ([writer.write, {"a": "1"}], [writer.sweep], [writer.prove]):
         with pytest.raises(Refused) as refused:
             wait(call, *arguments, stale)
         assert refused.value.reason == "STALE_FENCE"
@@ -113,7 +118,7 @@ def test_unreadable_journal_is_never_taken_for_an_empty_one(stored, pieces, why)
     writer = Journal(stored)
     with pytest.raises(Unreadable, match=why):
         wait(writer.read)
-    wait(writer.write, {"a": 1}, None)
+    write(writer, {"a": 1})
     assert read(stored) == {"a": 1}
 
 
@@ -125,6 +130,17 @@ def test_size_of_a_record_is_limited_on_both_sides(monkeypatch):
         pack("1", {"a": "xx"})
     with pytest.raises(Unreadable):
         records.Record("1", 1, 0, larger).content()
+
+
+def test_reading_a_record_lets_other_threads_run_after_each_row():
+    """Python switches threads only in its own code, and the lease needs its thread."""
+    record, events = records.Record("1", 1, 0, pack("1", {"rows": [{}] * 1000})), []
+    sys.setprofile(lambda _frame, event, _value: events.append(event))
+    try:
+        record.content()
+    finally:
+        sys.setprofile(None)
+    assert events.count("call") > 1000
 
 
 def test_inbox_gives_whole_pushes_of_its_own_cluster_in_order(stored, monkeypatch):

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import json
+import time
 from dataclasses import replace
 
 import pytest
 import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, FAILURE, RETRY, SKIPPED, SUCCESS
 
-from holdfast.buildbot.separate.checkpoints import adopting, local, reading
+from holdfast.buildbot.separate.checkpoints import adopting, local, reading, rows
 from holdfast.buildbot.separate.checkpoints.reading import Debts
-from holdfast.buildbot.separate.checkpoints.records import Unreadable, text_of
+from holdfast.buildbot.separate.checkpoints.records import Unreadable, joined
 from holdfast.buildbot.separate.checkpoints.succession import Membership
 
 from ..connectors.databases import Reactor, running_master
@@ -31,8 +33,10 @@ class Database:
     def sql(self, query):
         return self.run(lambda tables: tables.run(query))
 
-    def read(self, debts=DEBTS, before=None):
-        return json.loads(text_of(self.run(reading.read, before or {}, debts)))
+    def read(self, debts=DEBTS, before=None, reader=None):
+        reader = reader or reading.Reader(self.local.touches, before or {})
+        self.run(functools.partial(reader.read, is_audit=False), debts, time.time())
+        return json.loads(joined(reader.entries.texts))
 
     def adopt(self, checkpoint):
         self.run(adopting.adopt, checkpoint, 1, "a")
@@ -164,11 +168,11 @@ def test_debts_of_busy_schedulers_are_in_the_checkpoint(a):
 
 @pytest.mark.parametrize(("most", "size", "blamed"), [(3, 0, 3), (2, 0, 3), (1, 0, 2), (3, 1, 1)])
 def test_merged_changes_stay_on_the_blame_list(a, monkeypatch, most, size, blamed):
-    monkeypatch.setattr(reading, "BLAMED_MAX", most)
+    monkeypatch.setattr(rows, "BLAMED_MAX", most)
     a.buildset("x", stamp=a.change("built").sourcestampid)
     collapsed = a.buildset("x", stamp=a.change("collapsed").sourcestampid)
     wait(a.db.buildrequests.completeBuildRequests, collapsed, SKIPPED)
-    a.change("waited", comments="x" * size * reading.BLAMED_BYTES_MAX)
+    a.change("waited", comments="x" * size * rows.BLAMED_BYTES_MAX)
     a.buildset("x", stamp=a.change("last").sourcestampid)
     assert a.read()["set/3"]["changes"] == [4, 3, 2][:blamed]
 
@@ -231,16 +235,19 @@ def test_only_a_write_that_may_change_the_work_calls_for_a_checkpoint(a):
     assert a.local.writes > before
 
 
-def test_next_checkpoint_has_new_results_and_reads_nothing_final_again(a):
+def test_next_checkpoint_has_new_results_and_keeps_a_pruned_change(a):
+    a.local.listen()
+    reader, debts = reading.Reader(a.local.touches, {}), replace(DEBTS, changes={"s": [1]})
     [request] = a.buildset("x", stamp=a.change("r").sourcestampid)
-    buildid, running = a.build(request, "x"), a.read()
+    buildid, _, _ = a.build(request, "x"), a.change("newer"), a.read(reader=reader)
     wait(a.db.workers.findWorkerId, "w"), wait(a.db.builds.finishBuild, buildid, FAILURE)
-    a.sql("update buildsets set complete = 1")
-    ended = a.read(before=running)
+    wait(a.db.buildsets.completeBuildset, 1, FAILURE)
+    ended = a.read(reader=reader)
     assert (ended, ended["build/1"]["worker"]) == (a.read(), "w")
     assert ended["builder/x"] == {"id": 1, "number": 1}
-    again = a.run(reading.read, ended, DEBTS)
-    assert all(again[key] is ended[key] for key in ("build/1", "set/1", "requests/1", "change/1"))
+    wait(a.db.changes.pruneChanges, 1)
+    assert a.read(debts, reader=reader) == {**ended, "owed/s": [1]}
+    assert a.sql("select name from sqlite_master where type = 'trigger'") == []
 
 
 def test_checkpoint_leaves_out_deleted_rows_old_parents_and_foreign_state(a, b):

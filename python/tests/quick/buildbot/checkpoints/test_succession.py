@@ -8,8 +8,10 @@ from dataclasses import asdict, replace
 import pytest
 
 from holdfast.buildbot.separate.checkpoints import local, moves, reading, succession
+from holdfast.buildbot.separate.checkpoints.records import joined, value_of
 from holdfast.buildbot.separate.checkpoints.succession import Head, Membership, Own, Verdict
 from holdfast.buildbot.separate.checkpoints.tables import Tables
+from holdfast.buildbot.separate.checkpoints.touches import Touches
 
 from ..edges import Database
 
@@ -63,7 +65,9 @@ def tables():
 
 
 def checkpoint(tables, head, **more):
-    return {**reading.read(tables, {}, reading.Debts()), "head": asdict(head), **more}
+    reader = reading.Reader(Touches(), {})
+    reader.read(tables, reading.Debts(), 0, is_audit=False)
+    return {**value_of(joined(reader.entries.texts)), "head": asdict(head), **more}
 
 
 def has_work(tables):

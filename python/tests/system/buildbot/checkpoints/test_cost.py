@@ -32,10 +32,12 @@ QUEUE = f"""
 READS = """
     from unittest import mock
     from twisted.internet import task
-    from holdfast.buildbot.separate.checkpoints import reading, records
+    from holdfast.buildbot.separate.checkpoints import reading, records, tenure
 
+    tenure.AUDIT_S = 3600
     await task.deferLater(master.reactor, 3)
-    with mock.patch.object(reading, 'read') as rows, mock.patch.object(records, 'task') as calls:
+    reads = mock.patch.object(reading.Reader, 'read')
+    with reads as rows, mock.patch.object(records, 'task') as calls:
         await task.deferLater(master.reactor, 10)
     return rows.call_count + calls.start.call_count
 """

@@ -162,10 +162,11 @@ def test_fault_strikes_work_of_every_kind(rig, fault):
 
 
 @pytest.mark.full
-def test_work_passes_to_and_from_a_master_of_release_0_7(rig):
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+def test_work_passes_to_and_from_a_master_of_an_earlier_release(rig, release):
     new, old = rig.pair()
     old.stop()
-    old.start_released("0.7.0").wait_role("standby")
+    old.start_released(release).wait_role("standby")
     for active, standby in ((new, old), (old, new)):
         work = Work(rig, active, standby)
         active.kill()

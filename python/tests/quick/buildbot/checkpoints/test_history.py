@@ -1,0 +1,127 @@
+"""A checkpoint costs what has changed, however much an old site has left behind."""
+
+# guarantee: large-sites
+
+from __future__ import annotations
+
+import contextlib
+from unittest.mock import Mock
+
+import pytest
+
+from holdfast.buildbot.separate.checkpoints import records, tenure
+from holdfast.buildbot.separate.checkpoints.journal import part
+from tests.support.buildbot.history import LONG_AGO, add_pushes
+
+from ..edges import Database
+from .parts import QUEUEING, builder, scheduler
+
+OPEN = "select id from buildrequests where not complete order by id"
+
+
+def start(site, pushes, *more, **config):
+    with contextlib.closing((old := Database()).sql):
+        add_pushes(old.query, range(1, pushes + 1), *more)
+        old.query("analyze")
+        return site.start("a", old.sql, **config)
+
+
+def steps_of_a_build(master):
+    """Counts SQLite's steps in the plug-in's own transactions."""
+    local = master.master.service_manager.namedServices["Holdfast"].layout._duties._database
+    steps, run = [], local.run
+
+    def counted(tables, work, *args):
+        tables.db.set_progress_handler(lambda: steps.append(1), 1)
+        result = work(tables, *args)
+        tables.db.set_progress_handler(None, 1)
+        return result
+
+    local.run = lambda *args: run(counted, *args)
+    master.hook("r")
+    assert master.steps == ["job r"]
+    return len(steps)
+
+
+@pytest.mark.parametrize(
+    "debris",
+    [("xyz", "removed"), ("xyz", "away", 2 * LONG_AGO), ()],
+    ids=["removed builder", "waiting builder", "former builders"],
+)
+def test_build_reads_no_more_beside_ten_times_the_debris(site, debris):
+    config = {
+        "builders": lambda: [builder(), builder("away", nextWorker=lambda *_: None)],
+        "schedulers": lambda: [scheduler(), scheduler("away", fileIsImportant=lambda _: False)],
+    }
+    steps = []
+    for pushes in (20, 200):
+        site.node = type(site.node)()
+        a = start(site, pushes, *debris, **config)
+        steps.append(steps_of_a_build(a))
+        a.kill()
+    assert 0 < steps[1] <= steps[0]
+    b = site.start("b", **config)
+    assert (b.sql(OPEN), len(b.sql(OPEN))) == (a.sql(OPEN), 200 * bool(debris))
+    last = (
+        "select name, b.id, max(number) from builders b join builds on builderid = b.id group by 1"
+    )
+    assert b.sql(last) == a.sql(last)
+
+
+def test_half_of_the_limit_names_the_requests_whose_cancellation_helps(site, monkeypatch):
+    a = start(site, 4, "xyz", "removed", **QUEUEING)
+    monkeypatch.setattr(records, "RECORD_BYTES_MAX", 2 * len(records.text_of(a.checkpoint())))
+    assert a.warnings == ""
+    a.hook("r")
+    advice = "Cancel the waiting requests of 'removed' (4, from request 1000), 'job' (1, from"
+    assert advice in a.warnings
+    for request in a.sql(OPEN):
+        assert a.control(f"buildrequests/{request}", "cancel").code == 200
+    assert (a.warnings, site.log.count(advice)) == ("", 1)
+
+
+@pytest.mark.parametrize("how", ["audit", "stop"])
+def test_requests_that_another_program_has_ended_do_not_return(site, monkeypatch, how):
+    a = start(site, 2, "x", "removed", **QUEUEING)
+    assert not a.sql("select 1 from sqlite_temp_master where tbl_name = 'buildrequests'")
+    a.sql("update buildrequests set complete = 1 where id = 1000")
+    monkeypatch.setattr(tenure, "AUDIT_S", 5)
+    site.wait(5) if how == "audit" else a.stop()
+    assert a.replace().sql(OPEN) == [2000]
+
+
+def test_idle_master_reads_nothing_between_audits(site):
+    a = start(site, 2, "x", "removed", **QUEUEING)
+    assert list(part(a.checkpoint(), "build")) == ["2001"]
+    a.database.set_trace_callback(trace := Mock())
+    site.wait(5)
+    assert "buildrequests" not in str(trace.mock_calls)
+
+
+def test_request_that_was_running_at_three_losses_is_named(site):
+    names = ["job", "other"]
+    config = {
+        "builders": lambda: list(map(builder, names)),
+        "schedulers": lambda: list(map(scheduler, names)),
+    }
+    a = site.start("a", **config)
+
+    def run_again(*held):
+        again = site.create("a", a.database, **config)
+        again.holds.update(held)
+        site.run(again.master.startService())
+        return again
+
+    a.begin()
+    [request] = a.sql(OPEN)
+    for _ in range(2):
+        a.kill()
+        a = run_again(*names)
+        a.hook("innocent")
+        assert (sorted(a.running), a.warnings) == (names, "")
+    named = f"three times, each time while running request {request} of 'job'"
+    assert f"{named}. Not to wait" in a.replace().warnings
+    a = run_again("job")
+    assert a.warnings.endswith(named)
+    a.finish("job")
+    assert a.warnings == ""

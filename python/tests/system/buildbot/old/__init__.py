@@ -1,0 +1,1 @@
+"""Sites with years of history, and with requests that never end."""
