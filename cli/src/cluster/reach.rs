@@ -24,9 +24,13 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Fails if all endpoints keep refusing connections. Succeeds if any endpoint accepts a connection. Also succeeds if an
 /// endpoint does not respond at all, because the client call that follows will wait for that endpoint.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
+    check_with(endpoints, REFUSED_MAX).await
+}
+
+async fn check_with(endpoints: &[String], attempt_timeout: Duration) -> Outcome<()> {
     let begin = Instant::now();
     // Limit each attempt: a machine that is off never responds, and the kernel would retry for two minutes.
-    while timeout(REFUSED_MAX, is_refused(endpoints)).await == Ok(true) {
+    while timeout(attempt_timeout, is_refused(endpoints)).await == Ok(true) {
         if begin.elapsed() < REFUSED_MAX {
             tokio::time::sleep(PAUSE).await;
             continue;
@@ -67,7 +71,8 @@ mod tests {
         let gone = "127.0.0.1:1".to_owned();
         assert_eq!(check(&[gone.clone(), there]).await, Ok(()));
         let begin = Instant::now();
-        let failure = check(&[gone, "nobody.invalid:7480".to_owned()]).await.unwrap_err();
+        let endpoints = [gone, "nobody.invalid:7480".to_owned()];
+        let failure = check_with(&endpoints, Duration::from_secs(60)).await.unwrap_err();
         assert_eq!(failure.code, Code::Unreachable);
         assert!(begin.elapsed() >= REFUSED_MAX);
     }

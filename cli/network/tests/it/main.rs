@@ -254,8 +254,8 @@ async fn patience_ends_a_connection_on_which_something_waits_and_no_other() {
     let patience = Duration::from_millis(50);
     let (mut near, mut far, _rules, held) = relayed(Flow::Stall, Some(patience)).await;
     is_quiet(&mut near).await;
-    near.write_all(b"held").await.unwrap();
     let begin = Instant::now();
+    near.write_all(b"held").await.unwrap();
     for stream in [&mut near, &mut far] {
         let read = timeout(HANG, stream.read(&mut [0])).await.unwrap();
         assert!(matches!(&read, Ok(0)) || read.is_err(), "{read:?}");

@@ -7,8 +7,8 @@ use holdfast_client::{
     Awaited, Claimed, Client, Event, Instance, OpenedLease, Watch, WatchFilter, WatchOptions,
 };
 use holdfast_cluster_tests::{
-    Cluster, HANG, LONG_TTL, Options, Percentiles, bound, holder, lease, millis, report, scale,
-    wait_for,
+    Cluster, HANG, LONG_TTL, Options, Percentiles, bound, holder, is_timed, lease, millis, report,
+    scale, wait_for,
 };
 use tokio::time::Instant;
 
@@ -130,8 +130,12 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
             loop {
                 tokio::time::sleep(MOVES_EVERY).await;
                 let moving = Instant::now();
-                client.cluster().move_lead(None).await?;
-                elections.push(moving.elapsed());
+                match client.cluster().move_lead(None).await {
+                    Ok(()) => elections.push(moving.elapsed()),
+                    // A leader that was paused has no successor until it hears from its followers again.
+                    Err(error) if !is_timed() && error.reason() == Some("QUORUM_AT_RISK") => {}
+                    Err(error) => bail!(error),
+                }
             }
         };
         let granted = tokio::select! {

@@ -195,7 +195,7 @@ async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     let made = made.await;
     ensure!(matches!(&made, Ok(made) if made.value == b"first"), "{made:?}");
 
-    let (store, key) = (client.stm(), &Key::new("zero")?);
+    let (store, key) = (client.stm().with_budget(HANG), &Key::new("zero")?);
     let once = TransactOptions { timeout: Some(Duration::ZERO), ..TransactOptions::default() };
     let fill = async |transaction: Transaction| match transaction.get_content(key).await? {
         None => Ok::<_, Interrupt>(transaction.put(key, &1)?),
