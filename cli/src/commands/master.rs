@@ -9,7 +9,8 @@ use holdfast_node::plugin::{IDLE_KEY, MASTER_CLASS, STATUS_KEY};
 use holdfast_node::schema;
 use serde_json::{Value, json};
 
-use super::changesource::claim::{claim_text, source_json};
+use super::changesource::claim::claim_text;
+use super::changesource::waiters::Waiters;
 use super::remove;
 use crate::cluster::plugin::{self, MasterReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
@@ -38,7 +39,7 @@ pub(crate) enum MasterVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Show a master and its change sources
+    /// Show a master, the change sources that it owns or waits for, and who else waits
     #[command(visible_alias = "get")]
     Show {
         /// Name of the master
@@ -138,20 +139,38 @@ fn left_before(master: &Master, report: &MasterReport, time: Duration) -> bool {
 async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
     let master = find(connection, name).await?;
     let sources = connection.client.change_sources();
-    let owned = connection.call(sources.list(None, Some(master.id))).await?;
+    // A master without a lease stands in no queue.
+    let only = master.lease.is_none().then_some(master.id);
+    let listed = connection.call(sources.list(Some(true), only)).await?;
+    let waiters = connection.call(Waiters::read(&connection.client, &listed)).await?;
+    let (owned, mut awaited): (Vec<_>, Vec<_>) = listed
+        .into_iter()
+        .partition(|it| it.claimant.as_ref().is_some_and(|owner| owner.master == master.id));
+    awaited.retain(|source| waiters.place(source, name).is_some());
     let reading = plugin::read::masters(&connection.client, std::slice::from_ref(&master));
     let reports = connection.call(reading).await?;
     let report = reports.first().expect("each master has a report");
-    output.answer_lines(show_text(&master, report, &owned).lines(), || {
+    let mut lines = vec![show_text(&master, report, &owned, &waiters)];
+    lines.extend(awaited.iter().filter_map(|source| {
+        let (place, owner) = (waiters.place(source, name)?, &source.claimant.as_ref()?.master_name);
+        Some(one_line(&format!("  waits for {} (place {place}, owner {owner})", source.name)))
+    }));
+    output.answer_lines(lines.join("\n").lines(), || {
         let mut object = master_json(&master, report);
         object["schema"] = json!("holdfast.master/v1");
-        object["changesources"] = owned.iter().map(source_json).collect();
+        object["changesources"] = owned.iter().map(|it| waiters.source_json(it)).collect();
+        object["waits_for"] = awaited.iter().map(|it| waiters.source_json(it)).collect();
         object
     });
     Ok(())
 }
 
-fn show_text(master: &Master, report: &MasterReport, owned: &[ChangeSource]) -> String {
+fn show_text(
+    master: &Master,
+    report: &MasterReport,
+    owned: &[ChangeSource],
+    waiters: &Waiters,
+) -> String {
     let lease = match master.lease {
         Some(lease) => format!(", lease {lease}, {} left", human(master.lease_remaining)),
         None => ", no lease".to_owned(),
@@ -161,7 +180,8 @@ fn show_text(master: &Master, report: &MasterReport, owned: &[ChangeSource]) -> 
     lines.extend(plugin::text::master_lines(report, plugin::text::now()));
     lines.extend(owned.iter().map(|source| {
         let how = source.claimant.as_ref().map(claim_text).unwrap_or_default();
-        format!("  {}  {how}", one_line(&source.name))
+        let waiting = waiters.text(source).map(|it| format!("; waiting: {it}")).unwrap_or_default();
+        one_line(&format!("  {}  {how}{waiting}", source.name))
     }));
     lines.join("\n")
 }
@@ -307,13 +327,13 @@ mod tests {
         let owned =
             [ChangeSource { id: 5, name: "git-main".to_owned(), claimant: None, group: None }];
         assert_eq!(
-            show_text(&master(Some(9), true), &no_records(), &owned),
+            show_text(&master(Some(9), true), &no_records(), &owned, &Waiters::default()),
             "master-a  alive, lease 9, 6.8 s left\n  git-main  "
         );
         let mut idle = no_records();
         idle.idle = Some("its database has not answered".to_owned());
         assert_eq!(
-            show_text(&master(None, false), &idle, &[]),
+            show_text(&master(None, false), &idle, &[], &Waiters::default()),
             "master-a  inactive, no lease\n  idle: its database has not answered"
         );
     }

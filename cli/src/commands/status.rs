@@ -35,8 +35,8 @@ pub(crate) struct StatusArgs {
     /// Refresh every second
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Show the Buildbot masters and polls of this namespace [default: the credential's namespace if it has only one,
-    /// else "default"]
+    /// Show the unowned change sources, Buildbot masters and polls of this namespace [default: the credential's
+    /// namespace if it has only one, else "default"]
     #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "", hide_default_value = true)]
     pub(crate) namespace: String,
 }

@@ -20,7 +20,7 @@ use super::{MasterReport, Report, SourceReport};
 
 /// Maximum number of objects read concurrently. The limit is high enough for most sites to read all objects at once,
 /// and far below the number of pending calls that a node allows.
-const READS_MAX: usize = 128;
+pub(crate) const READS_MAX: usize = 128;
 /// With more change sources than this, a page of objects costs less than a look-up of each name.
 const NAMES_MANY: usize = 1000;
 /// Maximum number of pages, of 1,000 objects each, that `status` scans for poll records. The scan comes on top of the

@@ -126,7 +126,10 @@ fn json_has_the_names_and_no_lists_of_a_master_without_a_lease() {
     assert_eq!(buildbot["polls_overdue"], json!(["git"]));
     assert_eq!(buildbot["polls_complete"], true);
     super::json::add_to_status(&mut object, None);
-    assert_eq!(object, json!({ "masters_idle": null, "buildbot": null }));
+    assert_eq!(
+        object,
+        json!({ "masters_idle": null, "changesources_unowned": null, "buildbot": null })
+    );
 }
 
 #[test]

@@ -36,7 +36,10 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
         Some(format!("master {} is idle: {}", one_line(&m.name), one_line(reason)))
     });
     let mut lines: Vec<String> = idle.collect();
-    let mut warnings = [site_warnings(&report.sites()), warnings(&report.sources, now)].concat();
+    let sites = report.sites();
+    // A site's own warnings cover its change sources.
+    let owners = if sites.is_empty() { unowned_warning(report) } else { site_warnings(&sites) };
+    let mut warnings = [owners, warnings(&report.sources, now)].concat();
     if !report.has_all_polls && report.masters.iter().any(MasterReport::has_status) {
         let unread = "warning: not all polls could be read in time; see holdfast changesource list";
         warnings.push(unread.to_owned());
@@ -124,6 +127,16 @@ pub(crate) fn warnings<'a>(
     lines
 }
 
+fn unowned_warning(report: &Report) -> Vec<String> {
+    let Some(names) = report.unowned().filter(|names| !names.is_empty()) else { return Vec::new() };
+    let sources = counted(names.len(), "change source");
+    vec![
+        one_line(&format!("warning: no master owns {sources}: {}", names_text(&names))),
+        "   help: start a master. If a source is retired: holdfast changesource remove NAME"
+            .to_owned(),
+    ]
+}
+
 /// One line for each of the newest skipped changes, followed by advice.
 fn skipped_warnings(masters: &[MasterReport]) -> Vec<String> {
     let Some(skipped) = plugin::skipped(masters) else { return Vec::new() };
@@ -194,7 +207,7 @@ fn takeover_text(takeover: &Takeover, now: Duration) -> String {
 }
 
 /// Joins names, as in "a, b". For a long list, shows only the first few names and a count.
-fn names_text(names: &[String]) -> String {
+pub(crate) fn names_text(names: &[String]) -> String {
     match names.len() {
         0 => "none".to_owned(),
         1..=SHOWN_MAX => names.join(", "),

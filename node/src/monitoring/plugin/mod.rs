@@ -76,6 +76,14 @@ impl Report {
     pub fn sites(&self) -> Vec<site::Site> {
         site::sites(&self.masters, &self.sources)
     }
+
+    /// The names of the change sources that need an owner and have none; `None` if no source was read in time.
+    pub fn unowned(&self) -> Option<Vec<String>> {
+        let sites = self.sites();
+        let unowned = self.sources.iter().filter(|source| site::lacks_owner(&sites, source));
+        let is_read = self.has_all_polls || !self.sources.is_empty();
+        is_read.then(|| unowned.map(|source| source.name.clone()).collect())
+    }
 }
 
 impl MasterReport {

@@ -9,6 +9,7 @@ use crate::monitoring::words::millis;
 /// Adds the plug-in's fields to the JSON object of `status`. The fields are `null` if there is no report.
 pub fn add_to_status(object: &mut Value, report: Option<&Report>) {
     object["masters_idle"] = report.map_or(Value::Null, idle);
+    object["changesources_unowned"] = json!(report.and_then(Report::unowned));
     object["buildbot"] = report.map_or(Value::Null, buildbot);
 }
 

@@ -1,5 +1,7 @@
 //! Handlers for masters and change sources, and the health check by which a load balancer finds the current holder.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::State;
@@ -56,7 +58,15 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
         let shared = Value::from_iter(shared.map(schema::plugin::source));
         found.retain(|source| source.id > after);
         let next = page.cut(&mut found, false, |source| source.id.to_string());
-        let sources = Value::from_iter(found.iter().map(|it| source(it, &reports)));
+        let names: BTreeMap<u64, &str> =
+            masters.iter().filter_map(|it| Some((it.lease?, &*it.name))).collect();
+        let describe = |it: &ChangeSource| {
+            let (mut json, queue) =
+                (source(it, &reports), changesources::waiting(state, &call.namespace, it.id)?);
+            json["waiters"] = queue.iter().filter_map(|lease| names.get(lease).copied()).collect();
+            Ok(json)
+        };
+        let sources: Value = call.checked(found.iter().map(describe).collect())?;
         let members =
             json!({ "changesources": sources, "shared_changesources": shared, "next": next });
         Ok(answer::object(schema::CHANGESOURCES, state.header().revision, members))
