@@ -148,6 +148,49 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log."
           help: Check the program that reads the standard error of the node.
 
+  # A change source counts after an hour under leases, so short jobs and claims by hand raise nothing.
+  - name: holdfast-changesources
+    interval: 1m
+    rules:
+      # Only ready nodes count, because the others may have an old state.
+      - record: changesource:waiters
+        expr: max by (job, namespace, changesource) (holdfast_changesource_waiters and on (job, instance) holdfast_ready == 1)
+
+      - record: changesource:owner
+        expr: max by (job, namespace, changesource, kind) (holdfast_changesource_owner and on (job, instance) holdfast_ready == 1)
+
+      # Leased for 55 of the last 60 minutes, which allows for failovers. The mark stays while the source has no owner.
+      - record: changesource:expects_owner
+        expr: |
+          group without (kind) (count_over_time(changesource:owner{kind="leased"}[1h]) >= 55)
+          or (
+            last_over_time(changesource:expects_owner[1d])
+            and changesource:waiters
+            unless ignoring (kind) changesource:owner
+          )
+
+      - record: changesource:expects_standby
+        expr: changesource:expects_owner and count_over_time((changesource:waiters > 0)[1h:1m]) >= 55
+
+      - alert: HoldfastSourceUnowned
+        expr: changesource:expects_owner and changesource:waiters unless ignoring (kind) changesource:owner
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: No master owns {{ $labels.changesource }} in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Start a master, or read its log. If the source is retired, run holdfast changesource remove NAME.
+
+      - alert: HoldfastSourceNoStandby
+        expr: |
+          changesource:waiters == 0
+          and last_over_time(changesource:expects_standby[1d])
+          and ignoring (kind) changesource:owner
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.changesource }} has lost its last standby in namespace {{ $labels.namespace }} of {{ $labels.job }}."
+          help: Run holdfast master list, and start the master that is down.
+
   # ../buildbot/monitoring.md says what to do. Only ready nodes count, because the others may have an old state.
   - name: holdfast-buildbot
     rules:

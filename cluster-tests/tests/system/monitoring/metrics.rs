@@ -195,6 +195,11 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
         ("changesources", 1.0),
         ("claims", 1.0),
         ("queue_places", 1.0),
+        (
+            r#"changesource_owner{namespace="default",changesource="git",master="master",kind="leased"}"#,
+            1.0,
+        ),
+        (r#"changesource_waiters{namespace="default",changesource="git"}"#, 1.0),
         ("uploads", 1.0),
         ("watches", 1.0),
         (r#"waiting_calls{queue="held"}"#, 0.0),
@@ -277,5 +282,35 @@ async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
         let rose = after.since(&before, name)?;
         ensure!(rose >= least, "{name} rose by {rose}, less than {least}");
     }
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn change_sources_have_samples_up_to_a_limit() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Default::default()).await?;
+    cluster.ok("changesource claim a\"\\\n --as hand --namespace small")?;
+    cluster.ok("changesource claim git --as bot --ttl 1h --namespace small")?;
+    cluster.ok(
+        r#"state set holdfast.buildbot.Master/bot status {"layout":"separate"} --namespace small"#,
+    )?;
+    let sources = cluster.client().change_sources();
+    let names: Vec<String> = (2..1000).map(|number| number.to_string()).collect();
+    futures::future::try_join_all(names.iter().map(|name| sources.find_id(name))).await?;
+    let samples = async || {
+        let mut samples = Exposition::of(&cluster, 0).await?.samples;
+        samples.retain(|name, _| name.starts_with("holdfast_changesource_"));
+        anyhow::Ok(samples)
+    };
+    let at_limit = samples().await?;
+    for owner in
+        [r#""a\"\\\n",master="hand",kind="manual""#, r#""git",master="bot",kind="buildbot""#]
+    {
+        let name =
+            format!(r#"holdfast_changesource_owner{{namespace="small",changesource={owner}}}"#);
+        ensure!(at_limit.contains_key(&name), "no {name}");
+    }
+    ensure!(at_limit.len() == 1000 + 2, "{} samples", at_limit.len());
+    cluster.ok("changesource claim beyond --as hand")?;
+    ensure!(samples().await? == at_limit, "the newest source of the largest namespace is left out");
     cluster.finish().await
 }

@@ -9,6 +9,7 @@
 mod health;
 mod page;
 mod sites;
+mod sources;
 
 use std::fmt;
 use std::sync::Arc;
@@ -356,6 +357,7 @@ impl Now {
         page.gauge("changesources", "Change sources", counts.total)?;
         page.gauge("claims", "Change sources owned by a master", counts.owned)?;
         page.gauge("queue_places", "Places in the queues for change sources", counts.places)?;
+        sources::write(&self.checked(sources::read(&state))?, page)?;
         sites::write(&self.checked(plugin::stored::all_sites(&state))?, page)?;
         let locks = locks::counts(&state);
         page.gauge("locks", "Locks that are held or waited for", locks.locks)?;

@@ -46,3 +46,55 @@ tests:
           - {labels: '{job="holdfast-bad", alertname="HoldfastScrapeFailing"}', value: 1}
           - {labels: '{job="holdfast-bad", alertname="HoldfastSlowSyncs"}', value: 1}
           - {labels: '{job="holdfast-bad", alertname="HoldfastUnknownOutcomes"}', value: 1}
+
+  # Change sources. Most change after 70 minutes. No node is ready in the third hour, and n2 never is.
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_ready{instance="n1"}', values: 1x119 0x59 1x1400}
+      - {series: 'holdfast_ready{instance="n2"}', values: 0x100}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="dead"}', values: 1x69 0x1500}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="dead", master="a", kind="leased"}', values: 1x69 stale}
+      - {series: 'holdfast_changesource_waiters{instance="n2", changesource="dead"}', values: 1x100}
+      - {series: 'holdfast_changesource_owner{instance="n2", changesource="dead", master="a", kind="leased"}', values: 1x100}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="alone"}', values: 1x69 0x1500}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="alone", master="a", kind="leased"}', values: 1x69 stale}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="alone", master="b", kind="leased"}', values: _x71 1x1500}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="back"}', values: 0x100}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="back", master="a", kind="leased"}', values: _x15 1x54 stale _x9 1x20}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="removed"}', values: 0x79 stale}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="removed", master="a", kind="leased"}', values: 1x69 stale}
+      # These raise nothing.
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="short"}', values: 0x100}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="short", master="a", kind="leased"}', values: _x16 1x53 stale}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="repeated"}', values: 0x100}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="repeated", master="a", kind="leased"}', values: 1x29 stale _x9 1x29 stale}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="by-hand"}', values: 0x100}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="by-hand", master="a", kind="manual"}', values: 1x69 stale}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="buildbot"}', values: 0x100}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="buildbot", master="a", kind="buildbot"}', values: 1x69 stale}
+      - {series: 'holdfast_changesource_waiters{instance="n1", changesource="brief-standby"}', values: 0x59 1x9 0x30}
+      - {series: 'holdfast_changesource_owner{instance="n1", changesource="brief-standby", master="a", kind="leased"}', values: 1x100}
+    promql_expr_test:
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 71m
+        exp_samples: []
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 72m
+        exp_samples:
+          - {labels: '{changesource="dead", alertname="HoldfastSourceUnowned"}', value: 1}
+          - {labels: '{changesource="back", alertname="HoldfastSourceUnowned"}', value: 1}
+          - {labels: '{changesource="removed", alertname="HoldfastSourceUnowned"}', value: 1}
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{changesource="dead", alertname="HoldfastSourceUnowned"}', value: 1}
+          - {labels: '{changesource="alone", alertname="HoldfastSourceNoStandby"}', value: 1}
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 200m
+        exp_samples:
+          - {labels: '{changesource="dead", alertname="HoldfastSourceUnowned"}', value: 1}
+          - {labels: '{changesource="alone", alertname="HoldfastSourceNoStandby"}', value: 1}
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h
+        exp_samples:
+          - {labels: '{changesource="dead", alertname="HoldfastSourceUnowned"}', value: 1}
