@@ -5,7 +5,8 @@
 //! - Signals go through a pidfd (pidfd_open(2)). We open the pidfd, check that the process has the recorded start time,
 //!   and then send the signal. Linux before 5.3, as in RHEL 8, has no pidfd, and older container engines forbid the
 //!   call. Only without a pidfd do we signal the plain pid, right after the same check.
-//! - A zombie counts as stopped, because in a container its parent may never reap it.
+//! - A zombie counts as stopped, because in a container its parent may never reap it. But the main thread can be a
+//!   zombie while other threads still hold the ports and the file locks, so those threads must be gone too.
 
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -18,6 +19,7 @@ use crate::system::Stat;
 /// How often an exiting process is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const STATE_FIELD: usize = 3;
+const THREADS_FIELD: usize = 20;
 const START_FIELD: usize = 22;
 
 /// Identifies one process uniquely, even after its pid is reused.
@@ -46,6 +48,7 @@ impl ProcessState {
     fn of(stat: &Stat) -> Self {
         match stat.field(STATE_FIELD) {
             Some('T' | 't') => Self::Paused,
+            Some('Z') if stat.field::<u32>(THREADS_FIELD) > Some(1) => Self::Running,
             Some('Z' | 'X' | 'x') | None => Self::Stopped,
             Some(_) => Self::Running,
         }
@@ -139,6 +142,15 @@ mod tests {
         assert_eq!(stat.field(START_FIELD), Some(22));
         assert_eq!(ProcessState::of(&stat), ProcessState::Paused);
         assert!(Stat::parse(b"12 (cut").is_none());
+    }
+
+    #[test]
+    fn a_zombie_runs_until_its_last_thread_is_gone() {
+        for (threads, state) in [(2, ProcessState::Running), (1, ProcessState::Stopped)] {
+            let line =
+                format!("12 (holdfast) Z 1 12 12 0 -1 4228108 0 0 0 0 0 0 0 0 20 0 {threads} 0 7");
+            assert_eq!(ProcessState::of(&Stat::parse(line.as_bytes()).unwrap()), state);
+        }
     }
 
     #[tokio::test]

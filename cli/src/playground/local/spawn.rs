@@ -30,6 +30,8 @@ const ENV_OF_ONE_NODE: &[&str] = &[
 
 /// How many bytes of a node's log are searched for the error with which the node exited.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
+/// How many lines of a log an error quotes. A master logs the exit code after its command's last output.
+const LAST_LINES: usize = 3;
 
 /// A newly started node or master. This command keeps the handle to notice if the process exits during startup.
 #[derive(Debug)]
@@ -71,6 +73,7 @@ impl Started {
     pub(super) fn spawn(command: &mut Command, name: String, log: &Path) -> Outcome<Started> {
         let (stderr, log_begin) = open_log(log)?;
         let stdout = stderr.try_clone().map_err(|error| Failure::file("open", log, &error))?;
+        withhold_descriptors();
         let child = command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn();
         let child = child
             .map_err(|error| Failure::file("start", command.get_program().as_ref(), &error))?;
@@ -96,7 +99,7 @@ impl Started {
                 failure
             }
             None => Failure::new(code, format!("{name} ended at its start ({status})"))
-                .cause(said.lines().last().unwrap_or("it logged nothing").to_owned())
+                .cause(last_lines(&said))
                 .help(format!("read its log: {}", self.log.display())),
         })
     }
@@ -118,6 +121,25 @@ impl Started {
 
     fn last_words(&self) -> String {
         read_from(&self.log, self.log_begin).unwrap_or_default()
+    }
+}
+
+/// Keeps the descriptors that this command has inherited from its children, which would hold an `flock` or a pipe of
+/// the caller for as long as they run.
+pub(super) fn withhold_descriptors() {
+    close_fds::set_fds_cloexec_threadsafe(3, &[]);
+}
+
+/// The last lines of a log, as the cause of an error.
+pub(super) fn log_end(log: &Path) -> String {
+    read_from(log, 0)
+        .map_or_else(|error| format!("cannot read its log: {error}"), |it| last_lines(&it))
+}
+
+fn last_lines(said: &str) -> String {
+    match &said.lines().collect::<Vec<_>>()[..] {
+        [] => "it logged nothing".to_owned(),
+        lines => lines[lines.len().saturating_sub(LAST_LINES)..].join("\n"),
     }
 }
 

@@ -88,3 +88,41 @@ async fn other_programs_are_spared_and_commands_are_awaited() -> anyhow::Result<
     ensure!(!Path::new("/proc").join(pid).exists(), "the command of the killed master still runs");
     Ok(())
 }
+
+fn shell(local: &User, script: &str) -> anyhow::Result<Ended> {
+    Ended::of(local.command("sh").args(["-ec", script]), 2 * HANG)
+}
+
+#[test]
+fn a_command_that_dies_at_once_is_a_failure() -> anyhow::Result<()> {
+    let local = User::new()?;
+    local.ok("up -n 1 --base-port 0")?;
+    let add = "holdfast local master add broken -- sh -c 'sleep 0.1; echo no settings; exit 3'";
+    shell(&local, add)?.fails(1, &["broken ended at its start", "no settings"])?;
+    ensure!(states(&local)?.is_empty());
+    local.ok("local master add sound")?;
+    shell(&local, add)?.ok()?;
+    local.run("local failover")?.fails(1, &["broken ended", "no settings", "local start sound"])?;
+    local.run("local start broken")?.fails(1, &["no settings"])?;
+    Ok(())
+}
+
+#[test]
+fn no_process_keeps_the_descriptors_of_its_caller() -> anyhow::Result<()> {
+    let script = "flock held holdfast up -n 1 --base-port 0
+        flock -n held holdfast local master add mine
+        flock -n held true";
+    shell(&User::new()?, script)?.ok().map(drop)
+}
+
+#[test]
+fn a_master_is_told_that_a_group_runs_one_command() -> anyhow::Result<()> {
+    let local = User::new()?;
+    local.ok("up -n 1 --base-port 0")?;
+    local.ok("changesource group join app project")?;
+    local.ok("changesource group join docs project")?;
+    local.ok("local master add one --source app")?;
+    let Ended { code, stderr, .. } = local.run("local master add two --source docs")?;
+    ensure!(code == Some(0) && stderr.contains("only that master's command runs"), "{stderr}");
+    Ok(())
+}

@@ -15,6 +15,7 @@ use holdfast_client::{Claimant, Fence};
 use super::control::Process;
 use super::masters::{self, SOURCE, TTL, work};
 use super::patience::{PATIENCE, patiently};
+use super::spawn::log_end;
 use crate::cluster::Connection;
 use crate::cluster::local::{LocalMaster, Places, ProcessState};
 use crate::output::{Code, Failure, Outcome, Output, Progress, shell};
@@ -74,16 +75,21 @@ pub(super) async fn run(places: &Places, args: &FailoverArgs, output: Output) ->
 impl Contest<'_> {
     async fn fail_over(&self, output: Output) -> Outcome<Failover> {
         let looking = Progress::start(output, "looking for the owner and a standby");
-        let (id, old, victim) = self.victim().await?;
+        let (id, old, victim, standbys) = self.victim().await?;
         drop(looking);
         let killed = Instant::now();
         Process::from(victim).kill().await?;
         output.note(&format!("killed {}, the owner of {}", victim.name, self.source));
         let _waiting = Progress::start(output, "waiting for its lease to run out");
         let taken_over = async {
-            let new = patiently(async || self.next_owner(id, &old, killed).await).await?;
+            let new =
+                patiently(async || self.next_owner(id, &old, &standbys, killed).await).await?;
             let (took, stale) = (killed.elapsed(), Fence { change_source: id, token: old.token });
             patiently(async || check_refused(self.connection, work::OBJECT, stale).await).await?;
+            if let Some(heir) = self.masters.iter().find(|it| it.name == new.master_name) {
+                masters::watch_command(self.places, heir).await?;
+                self.require_alive(heir)?;
+            }
             Outcome::Ok((new, took))
         };
         let (new, took) =
@@ -99,13 +105,13 @@ impl Contest<'_> {
         })
     }
 
-    /// Returns the id of the change source, its claim, and the master to kill.
-    async fn victim(&self) -> Outcome<(i64, Claimant, &LocalMaster)> {
+    /// Returns the id of the change source, its claim, the master to kill, and the names of the standbys.
+    async fn victim(&self) -> Outcome<(i64, Claimant, &LocalMaster, Vec<String>)> {
         let look = async || {
             let (id, owner) = self.owner().await?;
             let victim = self.local(&owner)?;
-            self.require_standby(id, &owner).await?;
-            Outcome::Ok((id, owner, victim))
+            let standbys = self.standbys(id, &owner).await?;
+            Outcome::Ok((id, owner, victim, standbys))
         };
         let competes =
             |it: &&LocalMaster| it.changesource == self.source && self.can_work(&it.name);
@@ -164,14 +170,17 @@ impl Contest<'_> {
         })
     }
 
-    async fn require_standby(&self, id: i64, owner: &Claimant) -> Outcome<()> {
+    /// Names the masters that can take over. Fails if there are none.
+    async fn standbys(&self, id: i64, owner: &Claimant) -> Outcome<Vec<String>> {
         let client = &self.connection.client;
         let queue =
             self.connection.call(client.change_sources().waiting(id)).await?.unwrap_or_default();
         let listed = self.connection.call(client.masters().list()).await?;
-        let mut waiting = listed.iter().filter(|it| it.lease.is_some_and(|it| queue.contains(&it)));
-        if waiting.any(|master| self.can_work(&master.name)) {
-            return Ok(());
+        let waiting =
+            listed.into_iter().filter(|it| it.lease.is_some_and(|it| queue.contains(&it)));
+        let names: Vec<_> = waiting.map(|it| it.name).filter(|it| self.can_work(it)).collect();
+        if !names.is_empty() {
+            return Ok(names);
         }
         let what = format!(
             "{} stays with {}: no other master waits for it",
@@ -181,10 +190,20 @@ impl Contest<'_> {
             .help(format!("nothing was killed; {}", self.add_master())))
     }
 
-    async fn next_owner(&self, id: i64, old: &Claimant, killed: Instant) -> Outcome<Claimant> {
+    async fn next_owner(
+        &self,
+        id: i64,
+        old: &Claimant,
+        standbys: &[String],
+        killed: Instant,
+    ) -> Outcome<Claimant> {
         let sources = self.connection.client.change_sources();
         while killed.elapsed() < PATIENCE {
             let owner = self.connection.call(sources.get(id)).await?.and_then(|it| it.claimant);
+            // A standby can take over and end between two looks.
+            for standby in self.masters.iter().filter(|it| standbys.contains(&it.name)) {
+                self.require_alive(standby)?;
+            }
             if let Some(new) =
                 owner.filter(|it| it.token != old.token && self.can_work(&it.master_name))
             {
@@ -194,6 +213,19 @@ impl Contest<'_> {
         }
         let what = format!("no master took over {} within {}", self.source, human(PATIENCE));
         Err(Failure::new(Code::NotWaiting, what).cause("the waiting masters have ended or stalled"))
+    }
+
+    fn require_alive(&self, standby: &LocalMaster) -> Outcome<()> {
+        if standby.pid().is_some() {
+            return Ok(());
+        }
+        let name = &standby.name;
+        Err(Failure::new(
+            Code::CommandFailed,
+            format!("{name} ended during the failover of {}", self.source),
+        )
+        .cause(log_end(&self.places.master_log(name)))
+        .help(format!("read its log: holdfast logs {name}{}", self.places.name_flag())))
     }
 
     /// False for a local master that is killed or paused. It keeps its place in the queue until its lease ends.

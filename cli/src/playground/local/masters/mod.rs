@@ -14,7 +14,7 @@ use crate::cluster::local::{LocalCluster, LocalMaster, LocalName, Lock, Places};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::words::NodeRef;
 
-pub(super) use process::{TTL, connect, start, stop};
+pub(super) use process::{TTL, connect, start, stop, watch_command};
 
 /// The change source of `up --masters`.
 pub(super) const SOURCE: &str = "git-main";
@@ -31,7 +31,8 @@ pub(crate) enum MasterVerb {
         /// The change source that it competes for
         #[arg(long, value_name = "NAME", default_value = SOURCE, value_parser = parse_source)]
         source: String,
-        /// Command to run, in the current directory [default: numbered jobs]
+        /// Command to run, in the current directory. A restart gives it the environment of that caller; to keep a
+        /// variable, write -- env NAME=VALUE COMMAND [default: numbered jobs]
         #[arg(last = true)]
         command: Vec<String>,
     },

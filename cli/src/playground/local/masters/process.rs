@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, Error};
+use holdfast_client::{ChangeSource, Client, Error};
 
 use crate::cluster::Connection;
 use crate::cluster::local::{LocalCluster, LocalMaster, Lock, Places, ProcessId};
@@ -27,6 +27,10 @@ const NAMESPACE: &str = "default";
 const MARK: &str = "HOLDFAST_LOCAL_MASTER";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// A command that has run for this long counts as started.
+const STARTED_AFTER: Duration = Duration::from_secs(1);
+/// How long a new owner may take to start its command. It may also have lost the change source again.
+const START_WITHIN: Duration = Duration::from_secs(10);
 
 /// Connects to the masters' namespace. Fails at once if no node runs.
 pub(crate) fn connect(places: &Places) -> Outcome<Connection> {
@@ -38,23 +42,34 @@ pub(crate) fn connect(places: &Places) -> Outcome<Connection> {
     Ok(Connection::to(cluster.endpoints(), NAMESPACE, CALL_TIMEOUT))
 }
 
-/// Starts and records a master, and waits until it owns its change source or stands in the queue.
+/// Starts and records a master, and waits until it runs its command or stands in the queue.
 pub(crate) async fn start(
     places: &Places,
     mut master: LocalMaster,
     output: Output,
 ) -> Outcome<LocalMaster> {
-    let _waiting = Progress::start(output, format!("waiting for {}", master.name));
+    let waiting = Progress::start(output, format!("waiting for {}", master.name));
     let connection = connect(places)?;
     let earlier = connection.call(lease(&connection.client, &master)).await?;
     let mut started = launch(places, &mut master).await?;
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let competes = connection.call(competes(&connection.client, &master, earlier)).await?;
+        let source = connection.call(competes_for(&connection.client, &master, earlier)).await?;
+        let owner = source.as_ref().and_then(|source| source.claimant.as_ref());
+        if owner.is_some_and(|owner| owner.master_name == master.name) {
+            watch_command(places, &master).await?;
+        }
         if let Some(failure) = started.ended(Code::CommandFailed) {
             return Err(failure);
         }
-        if competes {
+        if let Some(ChangeSource { name, group, .. }) = source {
+            drop(waiting);
+            if let Some(group) = group {
+                output.note(&format!(
+                    "{name} is in the group {group}: one master owns all its change sources, and only \
+                     that master's command runs"
+                ));
+            }
             return Ok(master);
         }
         if Instant::now() >= deadline {
@@ -64,6 +79,20 @@ pub(crate) async fn start(
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Waits until a new owner has run the user's command for [`STARTED_AFTER`], or has ended.
+pub(crate) async fn watch_command(places: &Places, master: &LocalMaster) -> Outcome<()> {
+    let deadline = Instant::now() + START_WITHIN;
+    while !master.command.is_empty() && master.pid().is_some() && Instant::now() < deadline {
+        if let Some(guard) = guards(places, master)?.first()
+            && !guard.wait_gone(STARTED_AFTER).await
+        {
+            break;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
 }
 
 /// Stops the masters, and waits until their commands have ended.
@@ -133,22 +162,23 @@ async fn lease(client: &Client, master: &LocalMaster) -> Result<Option<u64>, Err
     Ok(listed.into_iter().find(|it| it.name == master.name).and_then(|it| it.lease))
 }
 
-/// Whether the master owns or awaits its change source, under another lease than `earlier`.
-async fn competes(
+/// The master's change source, if it owns or awaits that source under another lease than `earlier`.
+async fn competes_for(
     client: &Client,
     master: &LocalMaster,
     earlier: Option<u64>,
-) -> Result<bool, Error> {
+) -> Result<Option<ChangeSource>, Error> {
     let Some(lease) = lease(client, master).await?.filter(|lease| Some(*lease) != earlier) else {
-        return Ok(false);
+        return Ok(None);
     };
     let sources = client.change_sources();
     let listed = sources.list(None, None).await?;
     let Some(source) = listed.into_iter().find(|it| it.name == master.changesource) else {
-        return Ok(false);
+        return Ok(None);
     };
-    Ok(source.claimant.is_some_and(|owner| owner.lease == Some(lease))
-        || sources.waiting(source.id).await?.is_some_and(|queue| queue.contains(&lease)))
+    let competes = source.claimant.as_ref().is_some_and(|owner| owner.lease == Some(lease))
+        || sources.waiting(source.id).await?.is_some_and(|queue| queue.contains(&lease));
+    Ok(competes.then_some(source))
 }
 
 fn guards(places: &Places, master: &LocalMaster) -> Outcome<Vec<ProcessId>> {

@@ -12,6 +12,7 @@ use tokio::net::UnixListener;
 use super::control;
 use crate::cluster::local::{Places, ProcessId};
 use crate::output::{Exit, Failure, Outcome};
+use crate::playground::local::spawn::withhold_descriptors;
 use crate::system::program;
 
 #[derive(Debug, Args)]
@@ -33,6 +34,7 @@ pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
     };
     let (out, err) = open().map_err(|error| Failure::file("open", &path, &error))?;
     let binary = program::binary()?;
+    withhold_descriptors();
     let child = Command::new(&binary)
         .args(["__network", "--state-dir"])
         .arg(&places.state_dir)
