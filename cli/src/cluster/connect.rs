@@ -35,7 +35,7 @@ impl Connection {
     pub(crate) async fn open(args: &CallArgs, output: Output) -> Outcome<Self> {
         let endpoints = endpoints::resolve(&args.cluster)?;
         if args.timeout.is_none() {
-            reach::check(&endpoints).await?;
+            reach::check(&endpoints::with_learned(&endpoints)).await?;
         }
         let connection = Self::to(endpoints, &args.namespace, args.timeout());
         Ok(Self { output: Some(output), ..connection })
@@ -47,6 +47,7 @@ impl Connection {
             session_idle: SESSION_IDLE.max(timeout * 2),
             ..ClientConfig::new(endpoints.iter().cloned())
         });
+        client.add_learned_endpoints(&endpoints::with_learned(&endpoints));
         let client = client.with_namespace(credential::namespace(namespace));
         Self { client, endpoints, output: None }
     }

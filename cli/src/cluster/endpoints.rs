@@ -32,6 +32,22 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     }
 }
 
+/// Returns `given`, followed by the other nodes that an enclosing `lock` or `claim` has learned from those endpoints.
+///
+/// The learned list includes the endpoints that it was learned from. If it lacks one, a script has changed
+/// `HOLDFAST_ENDPOINTS`, perhaps to another cluster, and no call may fall back to the inherited nodes.
+pub(super) fn with_learned(given: &[String]) -> Vec<String> {
+    let read = |name| split(environment::text(name).as_slice());
+    let learned = read("HOLDFAST_LEARNED_ENDPOINTS");
+    let applies =
+        given == read("HOLDFAST_ENDPOINTS") && given.iter().all(|it| learned.contains(it));
+    given
+        .iter()
+        .chain(learned.iter().filter(|it| applies && !given.contains(it)))
+        .cloned()
+        .collect()
+}
+
 /// Returns the endpoints from `--endpoints`, `HOLDFAST_ENDPOINTS` or the credential file, if any of them applies.
 fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     // The credential that was chosen for the service names no cluster.

@@ -15,6 +15,7 @@ use holdfast_client::{Client, ClientConfig, Code, Error};
 use tokio::task::JoinSet;
 
 use super::credential;
+use super::endpoints::with_learned;
 use crate::words::measured;
 
 pub(crate) use holdfast_client::{Member, NodeStatus, Role};
@@ -76,12 +77,12 @@ enum Reply {
 
 impl Probe {
     pub(crate) fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.to_vec(), ask_every: ASK_EVERY, shared: Arc::default() }
+        Self { endpoints: with_learned(endpoints), ask_every: ASK_EVERY, shared: Arc::default() }
     }
 
     /// A probe that polls rapidly, for waiting on local nodes.
     pub(crate) fn eager(endpoints: &[String]) -> Self {
-        Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
+        Self { endpoints: endpoints.to_vec(), ask_every: ASK_EAGERLY, shared: Arc::default() }
     }
 
     /// Returns the first error with which a node rejected the caller's credential, if that has happened.
