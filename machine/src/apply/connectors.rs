@@ -22,7 +22,7 @@ use crate::base::table::{Described, Txn, View};
 use crate::base::{level, removing};
 use crate::connectors::ownership::{changesources, locks, masters, moves};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{backups, fenced, keyed, objects, removal, stm, trust};
+use crate::connectors::{backups, claimed, fenced, keyed, objects, removal, stm, trust};
 
 connectors! {
     /// Sessions.
@@ -57,6 +57,8 @@ connectors! {
     14 Removal(removal), keeps rows;
     /// Planned moves of change sources.
     15 Moves(moves), keeps rows, reports Move;
+    /// Commits that take effect only while the caller still owns a given change source.
+    16 Claimed(claimed);
 }
 
 impl Command {
@@ -86,11 +88,14 @@ impl Command {
             Command::Import(command) => Some(&command.namespace),
             Command::Objects(command) => Some(command.namespace()),
             Command::Stm(command) => Some(&command.namespace),
+            Command::Claimed(command) => Some(&command.commit.namespace),
             Command::Locks(command) => {
                 matches!(command, locks::Command::OpenLease { .. }).then(|| command.namespace())
             }
             Command::Keyed(command) => match &command.write {
-                keyed::Write::Value(value) => Some(&value.namespace),
+                keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
+                    Some(&value.namespace)
+                }
                 keyed::Write::Lock(lock) => {
                     matches!(lock.write, keyed::LockWrite::Take { .. }).then_some(&lock.namespace)
                 }

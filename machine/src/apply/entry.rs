@@ -157,15 +157,30 @@ pub(crate) fn sessions_from(random: u64) -> u64 {
 impl Response {
     /// Returns whether the write lost a race: a value had changed since the caller read it, so nothing was written.
     pub fn has_lost(&self) -> bool {
-        matches!(
-            self.outcome,
-            Ok(Reply::State(values::Reply::Written { written: false, .. })
-                | Reply::Stm(stm::Reply::Conflict { .. })
-                | Reply::Fenced(
-                    fenced::Reply::State(values::Reply::Written { written: false, .. })
-                        | fenced::Reply::Stm(stm::Reply::Conflict { .. })
-                ))
-        )
+        let Ok(reply) = &self.outcome else { return false };
+        match reply {
+            Reply::State(reply) | Reply::Fenced(fenced::Reply::State(reply)) => {
+                matches!(reply, values::Reply::Written { written: false, .. })
+            }
+            Reply::Stm(reply)
+            | Reply::Fenced(fenced::Reply::Stm(reply))
+            | Reply::Claimed(reply) => {
+                matches!(reply, stm::Reply::Conflict { .. })
+            }
+            Reply::Session(_)
+            | Reply::Masters(_)
+            | Reply::ChangeSources(_)
+            | Reply::Creators(_)
+            | Reply::Import(_)
+            | Reply::Objects(_)
+            | Reply::Level(_)
+            | Reply::Locks(_)
+            | Reply::Backups(_)
+            | Reply::Trust(_)
+            | Reply::Keyed(_)
+            | Reply::Removal(_)
+            | Reply::Moves(_) => false,
+        }
     }
 
     /// Encodes the response, to store it in a session or return it to the forwarding node.

@@ -64,8 +64,10 @@ impl State {
         if let Command::Keyed(command) = &request.command {
             return match &command.write {
                 keyed::Write::Lock(lock) => Some((Purpose::Locks, lock.namespace.as_str())),
-                keyed::Write::Value(value) => coordinates(&value.class_name)
-                    .then_some((Purpose::Coordination, value.namespace.as_str())),
+                keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
+                    coordinates(&value.class_name)
+                        .then_some((Purpose::Coordination, value.namespace.as_str()))
+                }
             };
         }
         let (Command::State(command)

@@ -17,7 +17,7 @@
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
 //! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
-//! | 6 | planned [`moves`](crate::moves) of change sources |
+//! | 6 | planned [`moves`](crate::moves) of change sources; [commits](crate::claimed) and keyed writes under a claim |
 //!
 //! # Invariants
 //!
@@ -55,6 +55,8 @@ pub const SEEDS: u32 = 4;
 pub const REMOVAL: u32 = 5;
 /// The first level at which a move of a change source can wait for its owner.
 pub const MOVES: u32 = 6;
+/// The first level at which a commit or a keyed write can carry the fence of a claim.
+pub const CLAIM_FENCES: u32 = 6;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 6;
 

@@ -67,7 +67,10 @@ impl Operation for Command {
     }
 
     fn level(&self) -> u32 {
-        level::LOCKS
+        level::LOCKS.max(match &self.write {
+            Write::State(command) => command.level(),
+            Write::Stm(command) => command.level(),
+        })
     }
 
     fn text_bytes(&self) -> usize {

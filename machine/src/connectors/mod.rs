@@ -2,6 +2,7 @@
 //! any connector whose rows it checks.
 
 pub mod backups;
+pub mod claimed;
 pub mod fenced;
 pub mod keyed;
 pub mod objects;

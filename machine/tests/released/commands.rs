@@ -29,6 +29,7 @@ pub(crate) fn all() -> Frozen {
         super::keyed::commands(),
         removal(),
         moves(),
+        claimed(),
     ]
     .concat()
 }
@@ -274,6 +275,13 @@ fn fenced() -> Frozen {
         (Command::Fenced(under(Write::State(delete))), "0a016cfb2c010003016e0c016b00"),
         (Command::Fenced(under(Write::Stm(nothing))), "0a016cfb2c0101016e0000"),
     ]
+}
+
+/// Since feature level 6.
+fn claimed() -> Frozen {
+    let fence = changesources::Fence { changesource: 6, token: 7 };
+    let commit = stm::Command { namespace: ns(), comparisons: vec![], writes: vec![] };
+    vec![(Command::Claimed(holdfast_machine::claimed::Command { fence, commit }), "100c07016e0000")]
 }
 
 fn trust() -> Frozen {

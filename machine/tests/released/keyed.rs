@@ -13,6 +13,9 @@ pub(super) fn commands() -> super::commands::Frozen {
         Conditions { one_of: Some(Revisions::Listed(vec![5])), none_of: Some(Revisions::Any) };
     let (fence, deletes, bytes) = (Some(("l".to_owned(), 6)), false, b"v".as_slice().into());
     let value = Value { namespace, object, class_name, name, conditions, fence, deletes, bytes };
+    // Since feature level 6.
+    let write = Write::Claimed { changesource: "s".to_owned(), token: 4, value: value.clone() };
+    let claimed = keyed::Command { key: Key::Numbered { sender: 2, seq: 3 }, owner: None, write };
     let key = Key::Named { hash: 9, request: [7; 16] };
     let put = Command::Keyed(keyed::Command { key, owner: Some(8), write: Write::Value(value) });
     let lock = |write| {
@@ -32,6 +35,7 @@ pub(super) fn commands() -> super::commands::Frozen {
         (lock(LockWrite::Renew { lease: 5, ttl_ms: Some(9) }), "0d0102030001016e016c01050109"),
         (lock(LockWrite::GiveUp { lease: 5 }), "0d0102030001016e016c0205"),
         (lock(LockWrite::Release { token: 5 }), "0d0102030001016e016c0305"),
+        (Command::Keyed(claimed), "0d0102030002017304016e016f0163016b01010105010001016c06000176"),
     ]
 }
 

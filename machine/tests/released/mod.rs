@@ -114,6 +114,7 @@ fn every_connector_has_its_bytes() {
         Command::Keyed(_) => 13,
         Command::Removal(_) => 14,
         Command::Moves(_) => 15,
+        Command::Claimed(_) => 16,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -132,12 +133,13 @@ fn every_connector_has_its_bytes() {
         Reply::Keyed(_) => 13,
         Reply::Removal(_) => 14,
         Reply::Moves(_) => 15,
+        Reply::Claimed(_) => 16,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..16));
-    assert_eq!(replies, Vec::from_iter(0..16));
+    assert_eq!(commands, Vec::from_iter(0..17));
+    assert_eq!(replies, Vec::from_iter(0..17));
 }

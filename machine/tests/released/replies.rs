@@ -34,6 +34,7 @@ pub(crate) fn all() -> Frozen {
         vec![
             (Reply::Moves(holdfast_machine::moves::Reply::Begun(Some(6))), "0f000106"),
             (Reply::Moves(holdfast_machine::moves::Reply::Answered(None)), "0f0100"),
+            (Reply::Claimed(stm::Reply::Committed), "1000"),
         ],
     ]
     .concat()

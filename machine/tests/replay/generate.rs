@@ -173,6 +173,7 @@ impl Generator {
             | Reply::Keyed(_)
             | Reply::Removal(_)
             | Reply::Moves(_)
+            | Reply::Claimed(_)
             | Reply::Fenced(_) => {}
         }
     }

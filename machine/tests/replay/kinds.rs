@@ -174,7 +174,7 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Keyed(_)) => "keyed",
         Ok(Reply::Removal(_)) => "removal",
         Ok(Reply::Moves(_)) => "move",
-        Ok(Reply::Fenced(_)) => "fenced",
+        Ok(Reply::Fenced(_) | Reply::Claimed(_)) => "fenced",
         Ok(Reply::Level(level::Reply::Raised { level: level::FIRST, .. })) => "at level 1",
         Ok(Reply::Level(level::Reply::Raised { .. })) => "at level 2",
     }

@@ -3,7 +3,8 @@
 //! KEY is either a number, which stands for a key that the caller chose, or `SENDER/SEQ`. `request=N` reuses a caller's
 //! key for a different request. `owner=N` is the id of the caller's credential. The verbs are:
 //!
-//! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5` and `under=LOCK/TOKEN`
+//! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5`, `under=LOCK/TOKEN`
+//!   and `claim=NAME/TOKEN`
 //! - `take LOCK TTL`, with the options `waits=true` and `slots=2`
 //! - `renew LOCK LEASE`, with the option `ttl=N`
 //! - `give_up LOCK LEASE`
@@ -25,7 +26,15 @@ pub(super) fn command(args: &Args) -> Result<Command> {
         }
     };
     let write = match args.at(1)? {
-        verb @ ("put" | "del") => Write::Value(value(args, verb == "del")?),
+        verb @ ("put" | "del") => {
+            let value = value(args, verb == "del")?;
+            match args.key("claim").and_then(|fence| fence.split_once('/')) {
+                Some((name, token)) => {
+                    Write::Claimed { changesource: name.to_owned(), token: token.parse()?, value }
+                }
+                None => Write::Value(value),
+            }
+        }
         verb => Write::Lock(lock(args, verb)?),
     };
     Ok(Command::Keyed(keyed::Command { key, owner: args.number("owner")?, write }))

@@ -9,8 +9,8 @@ use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::locks::{self, Requester, Slots, Want};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
 use holdfast_machine::{
-    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, moves, removal,
-    sessions, stm, values,
+    Bytes, Command, Edit, Hash, claimed, creators, fenced, import, level, limits, masters, moves,
+    removal, sessions, stm, values,
 };
 
 use super::Result;
@@ -116,7 +116,10 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
         | "abandon_upload" => Command::Objects(stored(name, args)?),
         "drop" => Command::Removal(removal::Command { namespace, target: target(args)? }),
         "move" | "answer" => Command::Moves(planned_move(name, args)?),
-        "transact" => Command::Stm(transaction(args)?),
+        "transact" => match (args.fence()?, transaction(args)?) {
+            (Some(fence), commit) => Command::Claimed(claimed::Command { fence, commit }),
+            (None, commit) => Command::Stm(commit),
+        },
         "ask" | "keep_creating" | "abandon" => Command::Creators(creation(name, args)?),
         "master" | "set_active" | "lease" | "keep_alive" | "keep_within_grace" | "close_lease"
         | "shrink" => Command::Masters(master(name, args)?),

@@ -90,7 +90,7 @@ pub(super) fn response(response: &Response) -> String {
         Ok(Reply::Removal(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
         Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),
-        Ok(Reply::Fenced(fenced::Reply::Stm(reply))) => stm_reply(reply),
+        Ok(Reply::Fenced(fenced::Reply::Stm(reply)) | Reply::Claimed(reply)) => stm_reply(reply),
         Err(refusal) => format!("refused {}: {refusal}", refusal.reason()),
     };
     format!("{} {outcome}", response.revision)

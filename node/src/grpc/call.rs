@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{
-    Command, Fault, Origin, Reply, Request, Response, State, fenced, level, trust,
+    Command, Fault, Origin, Reply, Request, Response, State, changesources, claimed, fenced, level,
+    trust,
 };
 use holdfast_proto::v1;
 use tonic::Status;
@@ -127,32 +128,34 @@ impl Call {
         self.typed(self.carry_out(None, command.wrap()).await?)
     }
 
-    /// Executes a write. If `fence` names a lock, the write is applied only while the fence's token holds that lock.
+    /// Executes a write under its fence, if it has one. A write of a value must already contain the fence of a claim.
     pub(super) async fn write_fenced<R: ConnectorReply>(
         &self,
         context: Option<v1::WriteContext>,
         fence: Option<v1::Fence>,
         write: fenced::Write,
     ) -> Result<(R, Header)> {
-        let command = match (fence.filter(|fence| !fence.lock.is_empty()), write) {
-            (None, fenced::Write::State(command)) => Command::State(command),
-            (None, fenced::Write::Stm(command)) => Command::Stm(command),
-            (Some(fence), _) if fence.changesource_id != 0 => {
+        let command = match (fence, write) {
+            (Some(fence), _) if !fence.lock.is_empty() && fence.changesource_id != 0 => {
                 let message = "fence names a lock and a change source; name only one of them";
                 return Err(self.node.bad_request(message));
             }
-            (Some(v1::Fence { lock, token, .. }), write) => {
+            (Some(v1::Fence { lock, token, .. }), write) if !lock.is_empty() => {
                 Command::Fenced(fenced::Command { lock, token, write })
             }
+            (Some(v1::Fence { changesource_id, token, .. }), fenced::Write::Stm(commit)) => {
+                let fence = changesources::Fence { changesource: changesource_id, token };
+                Command::Claimed(claimed::Command { fence, commit })
+            }
+            (None, fenced::Write::Stm(command)) => Command::Stm(command),
+            (_, fenced::Write::State(command)) => Command::State(command),
         };
-        let (reply, revision) = self.carry_out(Some(self.origin(context)?), command).await?;
-        let Reply::Fenced(reply) = reply else {
-            return self.typed((reply, revision));
-        };
-        let reply = match reply {
-            fenced::Reply::State(reply) => Reply::State(reply),
-            fenced::Reply::Stm(reply) => Reply::Stm(reply),
-        };
+        let (mut reply, revision) = self.carry_out(Some(self.origin(context)?), command).await?;
+        if let Reply::Fenced(fenced::Reply::State(inner)) = reply {
+            reply = Reply::State(inner);
+        } else if let Reply::Fenced(fenced::Reply::Stm(inner)) | Reply::Claimed(inner) = reply {
+            reply = Reply::Stm(inner);
+        }
         self.typed((reply, revision))
     }
 

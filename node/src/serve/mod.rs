@@ -36,6 +36,7 @@ pub use error::ServeError;
 pub(crate) use error::{RECOVERED_AS, is_of_system};
 pub use found::{Formed, form};
 use identity::Entry;
+use openraft::async_runtime::WatchReceiver as _;
 pub use protection::{Access, Protection};
 pub use reach::own_ip;
 use ready::Ready;
@@ -238,9 +239,9 @@ impl Running {
     async fn stop(self, mut servers: Servers) -> Result<(), ServeError> {
         let node = &self.node;
         hand_over(node).await;
-        node.applied.end_watches();
         node.closing.send_replace(true);
-        servers.stop(DRAIN_MAX.max(node.reads.round_max())).await;
+        let drain = DRAIN_MAX.max(node.reads.round_max());
+        futures::future::join(servers.stop(drain), end_watches(node, drain / 2)).await;
         node.tasks.abort();
         if let Err(error) = node.raft.shutdown().await {
             tracing::warn!("cannot stop consensus: {error}");
@@ -260,6 +261,22 @@ impl Running {
         tracing::info!("stopped");
         stopped.map_err(|error| ServeError::stopped(node, &error.to_string()))
     }
+}
+
+/// Ends the watches. A node that still leads first lets the last writes finish: its watchers may have no other node, and
+/// can resume after the restart only if they know its last revision.
+async fn end_watches(node: &Node, within: Duration) {
+    /// Time for calls that were sent before the port closed to arrive.
+    const QUIET: Duration = Duration::from_millis(100);
+    let deadline = runtime::now() + within;
+    while node.is_leader() && node.applied.watches() > 0 && runtime::now() < deadline {
+        let applied = node.applied.index();
+        runtime::sleep(QUIET).await;
+        if node.raft.metrics().borrow_watched().last_log_index <= Some(applied) {
+            break;
+        }
+    }
+    node.applied.end_watches();
 }
 
 /// Transfers leadership away from this node, if there are other voters. The leader serves nothing during the attempt.

@@ -29,8 +29,9 @@ pub use self::value::{Conditions, REVISIONS_MAX, Revisions, Value, ValueOutcome}
 use crate::base::fault::{Fault, Stop};
 use crate::base::level;
 use crate::base::operation::{Context, Operation};
-use crate::base::refusal::Refusal;
+use crate::base::refusal::{Field, Refusal, check_name};
 use crate::base::table::{self, Txn, View};
+use crate::connectors::ownership::changesources;
 
 /// An upper bound, in bytes, on the size of any write's key, owner and numbers.
 const FIXED_BYTES: usize = 64;
@@ -53,6 +54,15 @@ pub enum Write {
     Value(Value),
     /// A write to a lock.
     Lock(Lock),
+    /// A write to a value that is applied only while the writer owns a change source.
+    Claimed {
+        /// The name of the change source, in the namespace of the value.
+        changesource: String,
+        /// The fencing token of the claim.
+        token: u64,
+        /// The write.
+        value: Value,
+    },
 }
 
 /// The result of a sessionless write.
@@ -96,11 +106,18 @@ impl Operation for Command {
         match &self.write {
             Write::Value(value) => value.validate(),
             Write::Lock(lock) => lock.validate(),
+            Write::Claimed { changesource, value, .. } => {
+                check_name(Field::Name, changesource)?;
+                value.validate()
+            }
         }
     }
 
     fn level(&self) -> u32 {
-        level::KEYS
+        match self.write {
+            Write::Value(_) | Write::Lock(_) => level::KEYS,
+            Write::Claimed { .. } => level::CLAIM_FENCES,
+        }
     }
 
     fn needs_session(&self) -> bool {
@@ -112,12 +129,15 @@ impl Operation for Command {
             + match &self.write {
                 Write::Value(value) => value.text_bytes(),
                 Write::Lock(lock) => lock.text_bytes(),
+                Write::Claimed { changesource, value, .. } => {
+                    changesource.len() + value.text_bytes()
+                }
             }
     }
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         let growth = match &self.write {
-            Write::Value(value) => value.growth(view)?,
+            Write::Value(value) | Write::Claimed { value, .. } => value.growth(view)?,
             Write::Lock(lock) => lock.growth(view)?,
         };
         // A write that adds only its idempotency key does not count against the quota. Keys have a separate limit.
@@ -140,6 +160,12 @@ impl Operation for Command {
         let outcome = match &self.write {
             Write::Value(value) => Outcome::Value(value.apply(txn, context)?),
             Write::Lock(lock) => Outcome::Lock(lock.apply(txn, context, self.owner)?),
+            Write::Claimed { changesource, token, value } => {
+                match changesources::is_held(txn.view(), &value.namespace, changesource, *token)? {
+                    true => Outcome::Value(value.apply(txn, context)?),
+                    false => Outcome::Value(ValueOutcome::ClaimEnded),
+                }
+            }
         };
         Ok(Reply { outcome, is_repeat: false })
     }

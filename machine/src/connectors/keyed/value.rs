@@ -75,6 +75,8 @@ pub enum ValueOutcome {
         /// The revision of the current value; `None` if it does not exist.
         mod_revision: Option<u64>,
     },
+    /// The writer does not own the change source that it named, or there is no such change source.
+    ClaimEnded,
 }
 
 impl Conditions {

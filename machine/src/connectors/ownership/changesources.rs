@@ -299,6 +299,18 @@ pub(crate) fn check_fence(view: View<'_>, namespace: &str, fence: Fence) -> Resu
     }
 }
 
+/// Whether `token` holds the change source with this name.
+pub(crate) fn is_held(
+    view: View<'_>,
+    namespace: &str,
+    name: &str,
+    token: u64,
+) -> Result<bool, Stop> {
+    let Some(id) = SOURCE_IDS.get(view, (namespace, name))? else { return Ok(false) };
+    let holder = claimant(view, namespace, &known_record(view, namespace, id)?)?;
+    Ok(holder.is_some_and(|holder| holder.token == token))
+}
+
 fn find_or_create(txn: &mut Txn<'_>, namespace: &str, name: &str) -> Result<i64, Fault> {
     if let Some(id) = SOURCE_IDS.get(txn.view(), (namespace, name))? {
         return Ok(id);

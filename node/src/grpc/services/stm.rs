@@ -49,9 +49,6 @@ pub(super) async fn commit(call: Call, request: v1::CommitRequest) -> Result<v1:
     let writes: Result<_, _> =
         request.writes.into_iter().enumerate().map(write_from_wire).collect();
     let writes = writes.map_err(|message| call.node.bad_request(message))?;
-    if request.fence.as_ref().is_some_and(|fence| fence.lock.is_empty()) {
-        return Err(call.node.bad_request("fence.lock is empty; name a lock"));
-    }
     let write =
         fenced::Write::Stm(stm::Command { namespace: namespace.clone(), comparisons, writes });
     let (reply, header) = call.write_fenced(request.context, request.fence, write).await?;

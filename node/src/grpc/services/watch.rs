@@ -97,12 +97,12 @@ impl Watcher {
                 return Err(node.refused(&id.unknown(), through));
             }
             sent = through;
-            events = self.gather(&mut watch).await?;
+            events = self.gather(&mut watch, sent).await?;
         }
     }
 
     /// Waits for events that match the filters. Returns an empty list when it is time to report progress instead.
-    async fn gather(&mut self, watch: &mut Watch) -> Result<Vec<v1::WatchEvent>> {
+    async fn gather(&mut self, watch: &mut Watch, sent: u64) -> Result<Vec<v1::WatchEvent>> {
         let begin = runtime::now();
         let ended = loop {
             let idle = self.progress.saturating_sub(begin.elapsed());
@@ -115,6 +115,8 @@ impl Watcher {
                 Step::Idle if idle > STALE_CHECK_EVERY => continue,
                 Step::Idle => return Ok(Vec::new()),
                 Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
+                // A restarted node has no history, so the client can resume there only from the newest revision.
+                Step::Stopping if watch.cursor() > sent => return Ok(Vec::new()),
                 Step::Stopping => break WatchEnded::Stopping,
                 Step::Changes(run) => run,
             };

@@ -1,6 +1,6 @@
 //! Estimates how much quota and disk space a request needs.
 
-use holdfast_machine::{Command, Purpose, Request, State, fenced, keyed, stm, values};
+use holdfast_machine::{Command, Purpose, Request, State, claimed, fenced, keyed, stm, values};
 
 /// An estimate of the quota and the disk space that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,29 +28,44 @@ impl<'a> Demand<'a> {
 
 /// For a command that writes a value or a variable, returns how many bytes of the old value are rewritten.
 fn overwrite(command: &Command, state: &State) -> Option<usize> {
-    if let Command::State(command)
-    | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) = command
-    {
-        return match command {
-            values::Command::Set { .. } | values::Command::Create { .. } => Some(0),
-            values::Command::Edit { namespace, object, name, .. } => {
-                // Ignore an unreadable row here. Applying the request reports the error.
-                let found = values::get(state, namespace, *object, name).unwrap_or(None);
-                Some(found.map_or(0, |found| found.value.len()))
+    match command {
+        Command::State(command)
+        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) => {
+            match command {
+                values::Command::Set { .. } | values::Command::Create { .. } => Some(0),
+                values::Command::Edit { namespace, object, name, .. } => {
+                    // Ignore an unreadable row here. Applying the request reports the error.
+                    let found = values::get(state, namespace, *object, name).unwrap_or(None);
+                    Some(found.map_or(0, |found| found.value.len()))
+                }
+                values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
             }
-            values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
-        };
+        }
+        Command::Keyed(command) => match &command.write {
+            keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
+                (!value.deletes).then_some(0)
+            }
+            keyed::Write::Lock(_) => None,
+        },
+        Command::Stm(commit)
+        | Command::Fenced(fenced::Command { write: fenced::Write::Stm(commit), .. })
+        | Command::Claimed(claimed::Command { commit, .. }) => {
+            let is_put = |write| matches!(write, &stm::Write::Put { .. });
+            commit.writes.iter().any(is_put).then_some(0)
+        }
+        Command::Session(_)
+        | Command::Masters(_)
+        | Command::ChangeSources(_)
+        | Command::Creators(_)
+        | Command::Import(_)
+        | Command::Objects(_)
+        | Command::Level(_)
+        | Command::Locks(_)
+        | Command::Backups(_)
+        | Command::Trust(_)
+        | Command::Removal(_)
+        | Command::Moves(_) => None,
     }
-    if let Command::Keyed(keyed::Command { write: keyed::Write::Value(value), .. }) = command {
-        return (!value.deletes).then_some(0);
-    }
-    if let Command::Stm(command)
-    | Command::Fenced(fenced::Command { write: fenced::Write::Stm(command), .. }) = command
-    {
-        let is_put = |write| matches!(write, &stm::Write::Put { .. });
-        return command.writes.iter().any(is_put).then_some(0);
-    }
-    None
 }
 
 #[cfg(test)]
@@ -124,11 +139,13 @@ mod tests {
         let (namespace, name) = ("default".to_owned(), "key".to_owned());
         let delete = values::Command::Delete { namespace, object: 1, name, fence: None };
         let remove = commit(stm::Write::Delete { key: b"key".as_slice().into() });
+        let fence = holdfast_machine::changesources::Fence { changesource: 1, token: 1 };
         for (command, stores) in [
             (Command::State(set()), true),
             (Command::Stm(put()), true),
             (under_lock(fenced::Write::State(set())), true),
             (under_lock(fenced::Write::Stm(put())), true),
+            (Command::Claimed(claimed::Command { fence, commit: put() }), true),
             (keyed(false), true),
             (keyed(true), false),
             (Command::State(delete), false),

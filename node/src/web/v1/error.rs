@@ -197,7 +197,7 @@ fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static st
         ("NO_LEADER", _) => (503, "no-quorum", "try another node; /v1/status says what is wrong"),
         ("OVERLOADED", _) => (503, "overloaded", TRY_ELSEWHERE),
         ("UPGRADE_PENDING", _) => {
-            (503, "not-ready", "upgrade all nodes; until then /v1 only reads")
+            (503, "not-ready", "upgrade all nodes; an older one cannot apply this write")
         }
         (_, Code::Unavailable) => (503, "not-ready", TRY_ELSEWHERE),
         ("QUOTA_FULL", _) => (507, "quota-full", "delete data; see holdfast help quota-full"),

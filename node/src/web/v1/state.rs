@@ -129,10 +129,15 @@ fn reading(call: &Call) -> Option<Check> {
 async fn write(call: &Call, deletes: bool) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
     let conditions = headers::conditions(&call.head.headers)?;
-    let fence = match (call.query.name("lock")?, call.query.any_number("fence")?) {
-        (Some(_), None) => return Err(query::missing("fence", "NUMBER")),
-        (None, Some(_)) => return Err(query::missing("lock", "NAME")),
-        (lock, fence) => lock.zip(fence),
+    call.query.apart("lock", &["changesource"])?;
+    let (lock, source) = (call.query.name("lock")?, call.query.name("changesource")?);
+    let token = match (lock.is_some() || source.is_some(), call.query.any_number("fence")?) {
+        (true, None) => return Err(query::missing("fence", "NUMBER")),
+        (false, Some(_)) => {
+            let help = "add lock=NAME or changesource=NAME to the query";
+            return Err(Error::bad_request("lock is missing".to_owned(), help));
+        }
+        (_, token) => token,
     };
     let value = keyed::Value {
         namespace: call.namespace.clone(),
@@ -140,11 +145,15 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
         class_name: object.class.clone(),
         name: key.clone(),
         conditions: conditions.clone(),
-        fence,
+        fence: lock.zip(token),
         deletes,
         bytes: call.body.clone(),
     };
-    let written = call.write(Write::Value(value)).await?;
+    let write = match source.zip(token) {
+        Some((changesource, token)) => Write::Claimed { changesource, token, value },
+        None => Write::Value(value),
+    };
+    let written = call.write(write).await?;
     let Outcome::Value(outcome) = written.outcome else {
         return Err(Error::bug(format!("a write to a value gave {:?}", written.outcome)));
     };
@@ -162,6 +171,7 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
             Ok(answer::object(schema::STATE_DEL, revision, members))
         }
         ValueOutcome::Absent => Err(no_key(&object, &key).header(REVISION, &revision.to_string())),
+        ValueOutcome::ClaimEnded => Err(stale_claim(call).header(REVISION, &revision.to_string())),
         ValueOutcome::Unmet { mod_revision } => {
             let winner = winner(call, &object, &key, mod_revision).await;
             let refusal = |value| unmet(&conditions, mod_revision).field("value", value);
@@ -204,6 +214,14 @@ fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
         refuse("CHANGED", format!("If-Match does not name the value's revision, {present}"), help)
     };
     error.field("mod_revision", number(present)).header(ETAG, &headers::etag(present))
+}
+
+fn stale_claim(call: &Call) -> Error {
+    let [token, name] = ["fence", "changesource"].map(|it| call.query.text(it).unwrap_or_default());
+    let cause = format!("token {token} does not hold change source {name}");
+    let help = "stop the work; /v1/changesources lists the owners";
+    Error::new(StatusCode::CONFLICT, ("stale-fence", "STALE_FENCE"), cause, help)
+        .counted("STALE_FENCE")
 }
 
 fn no_key(object: &ObjectName, key: &str) -> Error {
