@@ -1,7 +1,11 @@
 //! A fence proves that a writer holds a claim or a lock. The cluster checks the fence when it applies the write.
 
-use holdfast_proto::v1 as proto;
+use std::str::FromStr;
 
+use holdfast_proto::v1 as proto;
+use tonic::Code;
+
+use super::change_sources::ChangeSources;
 use crate::base::Error;
 use crate::engine::{Client, Field as _, Numbered, Resource, Sort, Write};
 
@@ -34,15 +38,53 @@ impl Client {
         fence: Option<proto::Fence>,
         request: W,
     ) -> Result<W::Response, Error> {
-        let result = self.write(request).await;
-        if let (Err(error), Some(fence)) = (&result, fence)
+        self.write(request).await.inspect_err(|error| self.note_refused(fence.as_ref(), error))
+    }
+
+    /// Marks the handles of a claim as lost, if `error` refuses its fence.
+    pub(crate) fn note_refused(&self, fence: Option<&proto::Fence>, error: &Error) {
+        if let Some(fence) = fence
             && matches!(error.reason(), Some("STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE"))
         {
             let source = Resource::Source(fence.changesource_id);
             self.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
         }
-        result
     }
+}
+
+impl ChangeSources {
+    /// Parses `NAME:TOKEN`, as in `HOLDFAST_CLAIM_FENCE`, and looks the name up.
+    ///
+    /// # Errors
+    /// The common read errors (see `Client`). Refused as `BAD_REQUEST` if the text has another form, and as
+    /// `STALE_FENCE` if the change source does not exist.
+    pub async fn parse_fence(&self, text: &str) -> Result<Fence, Error> {
+        let (name, token) = name_and_token(text)?;
+        let found = self.list(None, None).await?.into_iter().find(|source| source.name == name);
+        found.map(|source| Fence { change_source: source.id, token }).ok_or_else(|| {
+            let message = format!("change source {name} does not exist");
+            Error::refused("STALE_FENCE", Code::FailedPrecondition, message, &[])
+        })
+    }
+}
+
+/// Parses `NAME:TOKEN`, as in `HOLDFAST_LOCK_FENCE`.
+impl FromStr for LockFence {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<LockFence, Error> {
+        name_and_token(text).map(|(lock, token)| LockFence { lock: lock.to_owned(), token })
+    }
+}
+
+fn name_and_token(text: &str) -> Result<(&str, u64), Error> {
+    let parts = text.rsplit_once(':').filter(|(name, _)| !name.is_empty());
+    let parsed = parts.and_then(|(name, token)| Some((name, token.parse().ok()?)));
+    parsed.ok_or_else(|| bad_fence(&format!("{text:?} is not a fence; write one as git-main:12")))
+}
+
+pub(super) fn bad_fence(message: &str) -> Error {
+    Error::refused("BAD_REQUEST", Code::InvalidArgument, message.to_owned(), &[])
 }
 
 impl From<Fence> for AnyFence {

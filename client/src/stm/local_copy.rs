@@ -110,6 +110,10 @@ impl Value {
     pub async fn commit(&mut self) -> Result<u64, CommitError> {
         self.members.commit(&self.store).await
     }
+
+    pub(super) async fn commit_under(&mut self, store: &Store) -> Result<u64, CommitError> {
+        self.members.commit(&self.store.under(store)).await
+    }
 }
 
 impl fmt::Debug for Value {
@@ -171,6 +175,10 @@ impl Collection {
     /// The same errors as [`Value::commit`].
     pub async fn commit(&mut self) -> Result<u64, CommitError> {
         self.members.commit(&self.store).await
+    }
+
+    pub(super) async fn commit_under(&mut self, store: &Store) -> Result<u64, CommitError> {
+        self.members.commit(&self.store.under(store)).await
     }
 }
 

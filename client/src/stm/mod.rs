@@ -63,7 +63,7 @@ mod value;
 
 use std::time::Duration;
 
-use crate::api::LockFence;
+use crate::api::{AnyFence, Fence, LockFence};
 use crate::base::Error;
 use crate::engine::{Client, numbered};
 
@@ -86,8 +86,8 @@ pub struct Store {
     client: Client,
     budget: Duration,
     writes: Writes,
-    /// The lock that must still be held for a commit to be applied.
-    fence: Option<LockFence>,
+    /// The claim or lock that must still be held for a commit to be applied.
+    fence: Option<AnyFence>,
 }
 
 impl Client {
@@ -118,7 +118,14 @@ impl Store {
     /// lock named by `fence` is no longer held when the commit is applied.
     #[must_use]
     pub fn with_fence(&self, fence: LockFence) -> Store {
-        Store { fence: Some(fence), ..self.clone() }
+        Store { fence: Some(fence.into()), ..self.clone() }
+    }
+
+    /// Like [`Store::with_fence`], for the claim of a change source. The cluster refuses a commit as `STALE_FENCE` once
+    /// the claim has ended. Every such commit is refused while a node runs release 0.8.0 or older.
+    #[must_use]
+    pub fn with_claim(&self, fence: Fence) -> Store {
+        Store { fence: Some(fence.into()), ..self.clone() }
     }
 
     /// Reads a variable and returns a local copy. A variable that does not exist has version 0 and no
@@ -169,20 +176,22 @@ impl Store {
         Ok(Snapshot { revision, variables })
     }
 
-    /// Calls [`Value::commit`] on `value`. The name matches the STM API of the Python library Axon.
+    /// Calls [`Value::commit`] on `value`, under this handle's fence if it has one.
+    /// The name matches the STM API of the Python library Axon.
     ///
     /// # Errors
     /// See [`CommitError`].
     pub async fn set(&self, value: &mut Value) -> Result<u64, CommitError> {
-        value.commit().await
+        value.commit_under(self).await
     }
 
-    /// Calls [`Collection::commit`] on `values`. The name matches the STM API of the Python library Axon.
+    /// Calls [`Collection::commit`] on `values`, under this handle's fence if it has one.
+    /// The name matches the STM API of the Python library Axon.
     ///
     /// # Errors
     /// See [`CommitError`].
     pub async fn set_values(&self, values: &mut Collection) -> Result<u64, CommitError> {
-        values.commit().await
+        values.commit_under(self).await
     }
 
     /// Prepares a commit from a plan. Nothing is sent before [`Commit::commit`].
@@ -278,6 +287,11 @@ impl Store {
     /// The common read errors (see `Client`).
     pub async fn list(&self, prefix: &Prefix) -> Result<Listing, Error> {
         Listing::open(&self.client, prefix, false).await
+    }
+
+    /// Returns a clone with the fence of `other`, if that has one.
+    fn under(&self, other: &Store) -> Store {
+        Store { fence: other.fence.clone().or_else(|| self.fence.clone()), ..self.clone() }
     }
 
     async fn collect(&self, prefix: &Prefix, only_keys: bool) -> Result<Snapshot, Error> {

@@ -87,7 +87,7 @@ impl State {
             object_id: object,
             name: name.to_owned(),
             edit: Some(edit),
-            fence: fence.map(|AnyFence(fence)| fence),
+            fence: self.wire_fence(fence)?,
         };
         self.client.write_fenced(request.fence.clone(), request).await
     }

@@ -23,7 +23,7 @@ pub struct Page<T> {
     pub items: Vec<T>,
     /// Whether more items follow.
     pub more: bool,
-    /// The revision at which the page was read.
+    /// The revision at which the page was read. To miss no change, watch from the revision after the first page's.
     pub revision: u64,
 }
 

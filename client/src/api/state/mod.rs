@@ -15,7 +15,7 @@ use std::time::Duration;
 use holdfast_proto::v1 as proto;
 use tonic::Code;
 
-use super::fence::AnyFence;
+use super::fence::{AnyFence, bad_fence};
 use crate::base::{Cause, Deadline, Error, grouped};
 use crate::engine::{Client, numbered};
 
@@ -31,6 +31,7 @@ const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 #[derive(Debug, Clone)]
 pub struct State {
     pub(crate) client: Client,
+    fence: Option<proto::Fence>,
 }
 
 /// A value and the revision that wrote it.
@@ -86,11 +87,20 @@ impl Client {
     /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
-        State { client: self.clone() }
+        State { client: self.clone(), fence: None }
     }
 }
 
 impl State {
+    /// Returns a view whose writes of values are applied only while a claim or a lock is held. After that they are
+    /// refused as `STALE_FENCE` or `LOCK_LOST`.
+    ///
+    /// The view refuses as `BAD_REQUEST` an import, which cannot be fenced, and a call that names a different fence.
+    #[must_use]
+    pub fn with_fence(&self, fence: impl Into<AnyFence>) -> State {
+        State { client: self.client.clone(), fence: Some(fence.into().0) }
+    }
+
     /// Returns the id of an object, and creates the object if it does not exist. The same name and class
     /// have the same id until the object is [removed](crate::Removal).
     ///
@@ -262,7 +272,7 @@ impl State {
             if remaining.is_zero() {
                 break;
             }
-            let state = self.client.with_timeout(remaining).state();
+            let state = State { client: self.client.with_timeout(remaining), ..self.clone() };
             let written = state.set_if(object, name, new, if_revision).await?;
             if written.written {
                 return Ok(written);
@@ -297,6 +307,14 @@ impl State {
         fence: impl Into<AnyFence>,
     ) -> Result<bool, Error> {
         self.delete_with(object, name, Some(fence.into())).await
+    }
+
+    fn wire_fence(&self, given: Option<AnyFence>) -> Result<Option<proto::Fence>, Error> {
+        let Some(AnyFence(given)) = given else { return Ok(self.fence.clone()) };
+        match self.fence.as_ref().is_none_or(|own| *own == given) {
+            true => Ok(Some(given)),
+            false => Err(bad_fence("a write has one fence, and this view has another")),
+        }
     }
 
     fn namespace(&self) -> String {
@@ -356,7 +374,7 @@ impl State {
             name: name.to_owned(),
             value: bytes,
             if_revision,
-            fence: fence.map(|AnyFence(fence)| fence),
+            fence: self.wire_fence(fence)?,
         };
         let response = self.client.write_fenced(request.fence.clone(), request).await?;
         let has_other_value = !response.written && response.found;
@@ -384,7 +402,7 @@ impl State {
             object_id: object,
             name: name.to_owned(),
             value: bytes.clone(),
-            fence: fence.map(|AnyFence(fence)| fence),
+            fence: self.wire_fence(fence)?,
             token,
         };
         let response = self.client.write_fenced(request.fence.clone(), request).await?;
@@ -407,7 +425,7 @@ impl State {
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
-            fence: fence.map(|AnyFence(fence)| fence),
+            fence: self.wire_fence(fence)?,
         };
         Ok(self.client.write_fenced(request.fence.clone(), request).await?.deleted)
     }

@@ -6,6 +6,7 @@
 use holdfast_proto::v1 as proto;
 
 use super::State;
+use crate::api::fence::bad_fence;
 use crate::base::{Error, Header};
 use crate::engine::{Parts, numbered};
 
@@ -81,6 +82,9 @@ impl State {
     /// - `CHANGE_SOURCE_IN_USE` if an imported change source would join a group that a master currently owns.
     /// - `OUT_OF_BOUNDS` if a limit is exceeded.
     pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
+        if self.fence.is_some() {
+            return Err(bad_fence("an import cannot be fenced"));
+        }
         let rows = rows.into_iter().map(to_wire).collect();
         let request = proto::ImportRequest { context: None, namespace: self.namespace(), rows };
         Ok(self.client.write(request).await?.written)

@@ -7,7 +7,8 @@
 //! - The cursor moves past a revision only after its changes were delivered, or after a node reported that it has no
 //!   matching change. So no change is missed or repeated.
 //! - A watch is bound to one cluster id. The watch ends if the client finds that this cluster has been replaced.
-//! - A watch fails with `COMPACTED` only if every node that answers has discarded the changes after the cursor.
+//! - A watch fails with `COMPACTED` only if every node that answers has discarded the changes after the cursor. A
+//!   node that cannot serve, such as one that is cut off, delays that failure only briefly.
 
 pub(super) mod events;
 
@@ -30,6 +31,8 @@ use crate::engine::{
 const PROGRESS: Duration = Duration::from_secs(1);
 /// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// Rounds for which a refusal waits for nodes that cannot serve yet: about a second in all.
+const REFUSED_ROUNDS_MAX: u32 = 7;
 
 /// Options of a watch. [`WatchOptions::default`] watches all changes in the namespace from now on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -216,17 +219,23 @@ impl Watch {
         if let Some(faults) = pool.faults() {
             return Err(unavailable(faults));
         }
-        let (mut attempts, mut round) = (Attempts::default(), 0);
+        let (mut attempts, mut round, mut refused_rounds) = (Attempts::default(), 0, 0);
         loop {
             let request = self.request();
             let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
             // Remembers a node's refusal, such as `COMPACTED`. We return it only after asking all other nodes.
             let mut refused = None;
             let mut others_may_answer = false;
-            for endpoint in self.in_order(&pool) {
+            let endpoints = self.in_order(&pool);
+            let count = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
+            for (left, endpoint) in (1..=count).rev().zip(endpoints) {
+                // Silent nodes must leave time to report a refusal.
+                let shares = if refused.is_some() { left.saturating_add(1) } else { 1 };
+                let wait = deadline.saturating_duration_since(Instant::now()) / shares;
                 let request = meant_for(cluster.as_ref(), request.clone());
                 let opening = self.open_at(&pool, &endpoint, request);
-                let answer = match tokio::time::timeout_at(deadline, opening).await {
+                let answer = match tokio::time::timeout(wait, opening).await {
+                    Err(_) if refused.is_some() => continue,
                     Err(_) => {
                         attempts.note(endpoint.address(), None, SILENCE.to_owned());
                         return Err(unavailable(attempts));
@@ -250,12 +259,14 @@ impl Watch {
                     Answer::Unknown { .. } | Answer::NotSent { .. } => {}
                 }
             }
-            if let Some(refusal) = refused
-                && !others_may_answer
-            {
-                return Err(refusal.into_error());
-            }
             let pause = backoff(round);
+            if let Some(refusal) = refused {
+                refused_rounds += 1;
+                let is_late = started.elapsed() + pause >= (deadline - started) / 2;
+                if !others_may_answer || is_late || refused_rounds == REFUSED_ROUNDS_MAX {
+                    return Err(refusal.into_error());
+                }
+            }
             if Instant::now() + pause >= deadline {
                 return Err(unavailable(attempts));
             }
