@@ -1,10 +1,11 @@
 //! The commands that work with a cluster or its data. Each module has the flags and code of one subcommand,
-//! except `guarded` and `remove`, which several of them share.
+//! except `fence`, `guarded` and `remove`, which several of them share.
 
 pub(crate) mod changesource;
 pub(crate) mod clients;
 pub(crate) mod config;
 pub(crate) mod doctor;
+mod fence;
 pub(crate) mod form;
 pub(crate) mod guarded;
 pub(crate) mod init;

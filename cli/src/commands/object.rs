@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::files::Input;
-use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, Table, bytes_json};
+use crate::output::long_list::LongList;
+use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, bytes_json};
 
 /// Maximum size of a stored object's content, in bytes.
 const BODY_BYTES_MAX: u64 = 64 << 20;
@@ -190,14 +191,19 @@ impl Objects {
 
     async fn list(&self, filter: &Filter) -> Outcome<Exit> {
         let all = self.call("listing", self.store.list_records(filter)).await?;
-        let rows = all.iter().map(|listed| {
-            let metadata = listed.metadata.iter().map(|(name, value)| format!("{name}={value}"));
-            let metadata = metadata.collect::<Vec<_>>().join(" ");
-            let bytes = listed.body_bytes.to_string();
-            [listed.id.to_string(), listed.class_name.clone(), bytes, metadata]
-        });
-        let rows = Table::new(&["ID", "CLASS", "BYTES", "METADATA"], rows);
-        self.output.list("holdfast.stored/v1", "objects", &rows, all.iter().map(row).collect());
+        let header = &["ID", "CLASS", "BYTES", "METADATA"];
+        let mut list = LongList::new(self.output, ("holdfast.stored/v1", "objects"), header, None);
+        for listed in &all {
+            let cells = || {
+                let metadata =
+                    listed.metadata.iter().map(|(name, value)| format!("{name}={value}"));
+                let metadata = metadata.collect::<Vec<_>>().join(" ");
+                let bytes = listed.body_bytes.to_string();
+                [listed.id.to_string(), listed.class_name.clone(), bytes, metadata]
+            };
+            list.push(cells, || row(listed));
+        }
+        list.finish();
         Ok(Exit::Done)
     }
 

@@ -12,6 +12,7 @@
 pub(crate) mod codes;
 mod errors;
 pub(crate) mod escape;
+pub(crate) mod long_list;
 mod progress;
 pub(crate) mod runbook;
 pub(crate) mod shell;

@@ -62,7 +62,7 @@ pub(crate) struct ClaimArgs {
     #[arg(long, hide = true)]
     pub(super) own_session: bool,
     /// Command to run while the master owns the change source; gets HOLDFAST_CHANGESOURCE, HOLDFAST_MASTER, and the
-    /// fencing token in HOLDFAST_FENCE
+    /// fencing token in HOLDFAST_FENCE; HOLDFAST_CLAIM_FENCE has the value for --fence
     #[arg(last = true)]
     command: Vec<OsString>,
 }

@@ -217,6 +217,7 @@ impl Holder<'_> {
             ("HOLDFAST_CHANGESOURCE", Some(source.into())),
             ("HOLDFAST_MASTER", Some(self.args.master.clone().into())),
             ("HOLDFAST_FENCE", Some(fence.to_string().into())),
+            ("HOLDFAST_CLAIM_FENCE", Some(format!("{source}:{fence}").into())),
         ];
         env.extend(program::path_with_holdfast().map(|path| ("PATH", Some(path))));
         let job = Job {

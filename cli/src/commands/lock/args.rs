@@ -83,7 +83,8 @@ pub(crate) struct LockArgs {
     /// Print no messages about waiting, a busy lock or a skipped command
     #[arg(short, long, help_heading = WAITING)]
     pub(crate) quiet: bool,
-    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK and its fencing token in HOLDFAST_FENCE
+    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK, its fencing token in HOLDFAST_FENCE, and
+    /// both in HOLDFAST_LOCK_FENCE
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(subcommand)]

@@ -179,6 +179,7 @@ impl Holder<'_> {
         let env = vec![
             ("HOLDFAST_LOCK", Some(self.name.into())),
             ("HOLDFAST_FENCE", Some(grant.token.to_string().into())),
+            ("HOLDFAST_LOCK_FENCE", Some(format!("{}:{}", self.name, grant.token).into())),
             ("HOLDFAST_SLOT", Some(slot.unwrap_or_else(|| grant.slot.to_string()).into())),
             // If this process runs under another `holdfast lock --once-per`, do not pass on that lock's period.
             ("HOLDFAST_PERIOD", self.period.as_ref().map(|period| period.key.clone().into())),

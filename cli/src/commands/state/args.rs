@@ -1,12 +1,12 @@
 //! The flags of `holdfast state`.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 
 use super::exclusive::ExclusiveArgs;
 use crate::cluster::{CallArgs, ReadArgs};
+use crate::commands::fence::FenceArgs;
 use crate::words::ObjectName;
 
 #[derive(Debug, Args)]
@@ -39,14 +39,10 @@ pub(crate) enum StateVerb {
         #[arg(allow_negative_numbers = true)]
         value: String,
         /// Write only if the value has this revision; 0 means that it must not exist
-        #[arg(long, value_name = "N", conflicts_with = "fence")]
+        #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
-        /// Write only while this claim of a change source is valid
-        #[arg(long, value_name = "CHANGESOURCE:FENCE")]
-        fence: Option<FenceRef>,
-        /// Write only while this lock is held
-        #[arg(long, value_name = "LOCK:FENCE", conflicts_with_all = ["fence", "if_revision"])]
-        lock: Option<FenceRef>,
+        #[command(flatten)]
+        fence: FenceArgs,
         /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
@@ -62,9 +58,8 @@ pub(crate) enum StateVerb {
         value: Option<String>,
         #[command(flatten)]
         exclusive: ExclusiveArgs,
-        /// Write only while this claim of a change source is valid
-        #[arg(long, value_name = "CHANGESOURCE:FENCE", conflicts_with_all = ["exclusive", "exec"])]
-        fence: Option<FenceRef>,
+        #[command(flatten)]
+        fence: FenceArgs,
         /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
@@ -78,9 +73,8 @@ pub(crate) enum StateVerb {
         /// The amount to add; may be negative
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         number: i64,
-        /// Write only while this claim of a change source is valid
-        #[arg(long, value_name = "CHANGESOURCE:FENCE")]
-        fence: Option<FenceRef>,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Append text to a value, and print the new length in bytes
     Append {
@@ -91,6 +85,8 @@ pub(crate) enum StateVerb {
         /// The text to append; - reads stdin
         #[arg(allow_hyphen_values = true)]
         text: String,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Delete a value; exit 1 if it does not exist
     #[command(visible_aliases = ["rm", "delete", "remove"])]
@@ -99,6 +95,8 @@ pub(crate) enum StateVerb {
         object: ObjectName,
         /// Key within the state object
         key: String,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Remove a state object with all its values; exit 1 if it does not exist
     Drop {
@@ -118,6 +116,15 @@ pub(crate) enum StateVerb {
         /// Start at this revision instead of now
         #[arg(long, value_name = "N")]
         from_revision: Option<u64>,
+    },
+    /// Print an object's values in the order of their revisions, then each change; outlasts outages
+    #[command(after_help = FOLLOW_HELP)]
+    Follow {
+        /// The state object, as name or class/name; waited for if it does not exist yet
+        object: ObjectName,
+        /// Resume after the batch with this cursor; if empty, begin with the oldest value
+        #[arg(long, value_name = "CURSOR")]
+        after: Option<String>,
     },
     /// Export all rows of the namespace with their ids, as JSON lines or into a Buildbot database
     Export {
@@ -172,40 +179,13 @@ pub(crate) struct SourceArgs {
     pub(crate) from_backup: Option<PathBuf>,
 }
 
+const FOLLOW_HELP: &str = "\
+Prints one batch for each revision, as one line with -o jsonl. Store its cursor after handling it. \
+If the nodes no longer have the history, only the latest value of each key is printed, and only the deletes of keys \
+that this process has seen.";
+
 const IMPORT_HELP: &str = "\
 An export is imported with its ids, and refused if it is incomplete. To load values, write one on each line; \
 missing objects are created:
   {\"object\": \"demo\", \"key\": \"greeting\", \"json\": \"hello\"}
   {\"object\": \"poller/git-main\", \"key\": \"seen\", \"json\": [\"f00\", 7]}";
-
-/// Identifies a claim on a change source or lock, by the name of that source or lock and by the claim's fence.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FenceRef {
-    /// The name of the change source or lock. It may contain colons.
-    pub(crate) name: String,
-    pub(crate) token: u64,
-}
-
-impl FromStr for FenceRef {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wanted = || "write a fence as git-main:12".to_owned();
-        let (name, token) = text.rsplit_once(':').ok_or_else(wanted)?;
-        let token = token.parse().map_err(|_| wanted())?;
-        Ok(Self { name: name.to_owned(), token })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fences() {
-        let fence = "git:main:12".parse::<FenceRef>().unwrap();
-        assert_eq!((fence.name.as_str(), fence.token), ("git:main", 12));
-        assert!("git-main".parse::<FenceRef>().is_err());
-        assert!("git-main:x".parse::<FenceRef>().is_err());
-    }
-}

@@ -9,7 +9,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions};
+use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions, State};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
@@ -50,12 +50,12 @@ enum Unmade {
 /// Returns the value of a key. If the key has no value, runs `command` and stores its output as the value.
 pub(crate) async fn create(
     connection: &Connection,
+    state: &State,
     (object, key): (i64, &str),
     command: &str,
     args: &ExclusiveArgs,
     raw: bool,
 ) -> Outcome<Created> {
-    let state = connection.client.state();
     let options = ExclusiveOptions { ttl: args.ttl, wait: args.wait };
     let create = |creator| make(command, creator, raw);
     let lost = match state.create_exclusive(object, key, options, create).await {

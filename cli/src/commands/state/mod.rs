@@ -4,6 +4,7 @@ mod args;
 mod buildbot_sql;
 mod compare;
 mod exclusive;
+mod follow;
 mod limits;
 mod old_ids;
 mod source;
@@ -12,18 +13,16 @@ pub(super) mod value;
 
 use std::path::Path;
 
-use holdfast_client::{AnyFence, Created, Fence, LockFence, State, Written};
+use holdfast_client::{Created, State, Written};
 use holdfast_node::schema;
 use serde_json::{Value, json};
 
-use super::changesource::claim;
+use super::fence::FenceArgs;
 use super::{remove, watch};
 use crate::cluster::Connection;
-use crate::output::{
-    Code, Exit, Failure, Outcome, Output, Table, bytes_json, bytes_text, with_schema,
-};
+use crate::output::long_list::LongList;
+use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
 use crate::words::ObjectName;
-use args::FenceRef;
 use exclusive::ExclusiveArgs;
 use source::Source;
 use value::{read_value, shown};
@@ -35,14 +34,8 @@ struct ObjectKey<'a> {
     connection: &'a Connection,
     object: &'a ObjectName,
     key: &'a str,
+    fence: &'a FenceArgs,
     output: Output,
-}
-
-/// The condition under which `set` overwrites a value.
-enum Condition {
-    Always,
-    Revision(u64),
-    Fence(AnyFence),
 }
 
 /// Runs `holdfast state …`.
@@ -76,38 +69,29 @@ async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit
 }
 
 async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) -> Outcome<Exit> {
-    let key_of = |object, key| ObjectKey { connection, object, key, output };
+    let key_of = |object, key, fence| ObjectKey { connection, object, key, fence, output };
     match verb {
         StateVerb::Get { from, .. }
         | StateVerb::List { from, .. }
         | StateVerb::Export { from, .. } => {
             read(&Source::cluster(connection, from.read.local), verb, output).await
         }
-        StateVerb::Set { object, key, value, if_revision, fence, lock, raw } => {
-            let value = read_value(value, *raw)?;
-            let condition = match (if_revision, fence, lock) {
-                (Some(revision), ..) => Condition::Revision(*revision),
-                (None, Some(FenceRef { name, token }), _) => {
-                    let change_source = claim::find(connection, name).await?.id;
-                    Condition::Fence(Fence { change_source, token: *token }.into())
-                }
-                (None, None, Some(FenceRef { name, token })) => {
-                    Condition::Fence(LockFence { lock: name.clone(), token: *token }.into())
-                }
-                (None, None, None) => Condition::Always,
-            };
-            key_of(object, key).set(value, condition).await
+        StateVerb::Set { object, key, value, if_revision, fence, raw } => {
+            key_of(object, key, fence).set(read_value(value, *raw)?, *if_revision).await
         }
         StateVerb::Create { object, key, value, exclusive, fence, raw } => {
-            key_of(object, key).create(value.as_deref(), exclusive, fence.as_ref(), *raw).await
+            key_of(object, key, fence).create(value.as_deref(), exclusive, *raw).await
         }
         StateVerb::Add { object, key, number, fence } => {
-            key_of(object, key).add(*number, fence.as_ref()).await
+            key_of(object, key, fence).add(*number).await
         }
-        StateVerb::Append { object, key, text } => {
-            key_of(object, key).append(read_value(text, true)?).await
+        StateVerb::Append { object, key, text, fence } => {
+            key_of(object, key, fence).append(read_value(text, true)?).await
         }
-        StateVerb::Del { object, key } => key_of(object, key).delete().await,
+        StateVerb::Del { object, key, fence } => key_of(object, key, fence).delete().await,
+        StateVerb::Follow { object, after } => {
+            follow::run(connection, object, after.as_deref(), output).await
+        }
         StateVerb::Drop { object, force } => {
             let id = Source::cluster(connection, false).existing(object).await?;
             let removal = connection.client.removal();
@@ -145,13 +129,12 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
 }
 
 impl ObjectKey<'_> {
-    async fn set(&self, value: Vec<u8>, condition: Condition) -> Outcome<Exit> {
+    async fn set(&self, value: Vec<u8>, if_revision: Option<u64>) -> Outcome<Exit> {
         let ObjectKey { connection, key, .. } = *self;
         let (state, id) = self.writable().await?;
-        let written = match condition {
-            Condition::Always => connection.call(state.set(id, key, value)).await?,
-            Condition::Revision(at) => connection.call(state.set_if(id, key, value, at)).await?,
-            Condition::Fence(by) => connection.call(state.set_fenced(id, key, value, by)).await?,
+        let written = match if_revision {
+            None => connection.call(state.set(id, key, value)).await?,
+            Some(at) => connection.call(state.set_if(id, key, value, at)).await?,
         };
         let json = shared(self.object).set(
             key,
@@ -163,25 +146,14 @@ impl ObjectKey<'_> {
         Ok(if written.written { Exit::Done } else { Exit::No })
     }
 
-    async fn create(
-        &self,
-        value: Option<&str>,
-        args: &ExclusiveArgs,
-        fence: Option<&FenceRef>,
-        raw: bool,
-    ) -> Outcome<Exit> {
+    async fn create(&self, value: Option<&str>, args: &ExclusiveArgs, raw: bool) -> Outcome<Exit> {
         let created = if let Some(command) = &args.exec {
-            let (_, id) = self.writable().await?;
-            exclusive::create(self.connection, (id, self.key), command, args, raw).await?
+            let (state, id) = self.writable().await?;
+            exclusive::create(self.connection, &state, (id, self.key), command, args, raw).await?
         } else {
             let value = read_value(value.unwrap_or("-"), raw)?;
             let (state, id) = self.writable().await?;
-            match self.resolve(fence).await? {
-                Some(by) => {
-                    self.connection.call(state.create_fenced(id, self.key, value, by)).await?
-                }
-                None => self.connection.call(state.create(id, self.key, value)).await?,
-            }
+            self.connection.call(state.create(id, self.key, value)).await?
         };
         let json = json!({
             "created": created.created,
@@ -192,13 +164,9 @@ impl ObjectKey<'_> {
         Ok(if created.created { Exit::Done } else { Exit::No })
     }
 
-    async fn add(&self, number: i64, fence: Option<&FenceRef>) -> Outcome<Exit> {
+    async fn add(&self, number: i64) -> Outcome<Exit> {
         let (state, id) = self.writable().await?;
-        let sum = match self.resolve(fence).await? {
-            Some(by) => self.connection.call(state.add_fenced(id, self.key, number, by)).await?,
-            None => self.connection.call(state.add(id, self.key, number)).await?,
-        };
-        let sum = sum.to_string();
+        let sum = self.connection.call(state.add(id, self.key, number)).await?.to_string();
         self.answer(&sum, "holdfast.state.add/v1", json!({ "sum": sum }));
         Ok(Exit::Done)
     }
@@ -212,8 +180,9 @@ impl ObjectKey<'_> {
     }
 
     async fn delete(&self) -> Outcome<Exit> {
+        let state = self.fence.state(self.connection).await?;
         let id = Source::cluster(self.connection, false).existing(self.object).await?;
-        if !self.connection.call(self.connection.client.state().delete(id, self.key)).await? {
+        if !self.connection.call(state.delete(id, self.key)).await? {
             return Err(absent(self.object, self.key));
         }
         let json = shared(self.object).deleted(self.key);
@@ -221,22 +190,10 @@ impl ObjectKey<'_> {
         Ok(Exit::Done)
     }
 
-    /// Looks up the change source of `--fence`. A missing one counts as a stale fence, because exit code 1 would tell
-    /// the caller of `create` that the value exists.
-    async fn resolve(&self, fence: Option<&FenceRef>) -> Outcome<Option<Fence>> {
-        let Some(FenceRef { name, token }) = fence else { return Ok(None) };
-        match claim::find(self.connection, name).await {
-            Ok(source) => Ok(Some(Fence { change_source: source.id, token: *token })),
-            Err(failure) if failure.code == Code::Absent => {
-                Err(Failure { code: Code::StaleFence, ..failure })
-            }
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Returns the API of object state, and the id of the object. Creates a missing object.
+    /// Returns the API of object state under the fence, and the id of the object. Creates a missing object.
     async fn writable(&self) -> Outcome<(State, i64)> {
-        let (state, ObjectName { name, class }) = (self.connection.client.state(), self.object);
+        let (state, ObjectName { name, class }) =
+            (self.fence.state(self.connection).await?, self.object);
         let id = self.connection.call(state.get_object_id(name, class)).await?;
         Ok((state, id))
     }
@@ -265,26 +222,36 @@ async fn get(source: &Source, object: &ObjectName, key: &str, output: Output) ->
 }
 
 async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<Exit> {
-    let items = source.values(source.existing(object).await?).await?;
-    let rows =
-        items.iter().map(|it| [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)]);
-    let table = Table::new(&["KEY", "REVISION", "VALUE"], rows);
-    let json =
-        items.iter().map(|it| shared(object).item(&it.name, &it.bytes, it.mod_revision)).collect();
-    output.list(schema::STATE, "items", &table, json);
+    let id = source.existing(object).await?;
+    let mut page = source.values(id, "").await?;
+    let header = &["KEY", "REVISION", "VALUE"];
+    let mut list = LongList::new(output, (schema::STATE, "items"), header, Some(page.revision));
+    loop {
+        for it in &page.items {
+            list.push(
+                || [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)],
+                || shared(object).item(&it.name, &it.bytes, it.mod_revision),
+            );
+        }
+        let Some(last) = page.items.last().filter(|_| page.more) else { break };
+        page = source.values(id, &last.name).await?;
+    }
+    list.finish();
     Ok(Exit::Done)
 }
 
 async fn list_objects(source: &Source, output: Output) -> Outcome<Exit> {
-    let objects = source.objects().await?;
-    let json = objects
-        .iter()
-        .map(|it| schema::state::Object { class: &it.class_name, name: &it.name }.listed(it.id))
-        .collect();
-    let rows = Vec::from_iter(objects.into_iter().map(|it| {
-        [ObjectName { class: it.class_name, name: it.name }.to_string(), it.id.to_string()]
-    }));
-    output.list(schema::OBJECTS, "objects", &Table::new(&["OBJECT", "ID"], rows), json);
+    let (mut page, header) = (source.objects(0).await?, &["OBJECT", "ID"]);
+    let mut list = LongList::new(output, (schema::OBJECTS, "objects"), header, Some(page.revision));
+    loop {
+        for it in &page.items {
+            let name = ObjectName { class: it.class_name.clone(), name: it.name.clone() };
+            list.push(|| [name.to_string(), it.id.to_string()], || shared(&name).listed(it.id));
+        }
+        let Some(last) = page.items.last().filter(|_| page.more) else { break };
+        page = source.objects(last.id).await?;
+    }
+    list.finish();
     Ok(Exit::Done)
 }
 

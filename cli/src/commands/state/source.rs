@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use holdfast_client::{Export, Object, Row, StateItem, Value};
+use holdfast_client::{Export, Object, Page, Row, StateItem, Value};
 use holdfast_node::recovery::Contents;
 
 use crate::cluster::{CallArgs, Connection, credential};
@@ -84,21 +84,23 @@ impl Source {
         }
     }
 
-    pub(super) async fn values(&self, object: i64) -> Outcome<Vec<StateItem>> {
+    /// One page of the values after a key. A backup is in memory, and has only one page.
+    pub(super) async fn values(&self, object: i64, after: &str) -> Outcome<Page<StateItem>> {
         match self {
             Source::Cluster(connection) => {
-                connection.call(connection.client.state().list(object)).await
+                connection.call(connection.client.state().list_page(object, after, 0)).await
             }
-            Source::Backup(contents) => values_of(contents, object),
+            Source::Backup(contents) => Ok(only_page(contents, values_of(contents, object)?)),
         }
     }
 
-    pub(super) async fn objects(&self) -> Outcome<Vec<Object>> {
+    /// One page of the objects after an id.
+    pub(super) async fn objects(&self, after: i64) -> Outcome<Page<Object>> {
         match self {
             Source::Cluster(connection) => {
-                connection.call(connection.client.state().list_objects()).await
+                connection.call(connection.client.state().list_objects_page(after, 0)).await
             }
-            Source::Backup(contents) => objects_of(contents),
+            Source::Backup(contents) => Ok(only_page(contents, objects_of(contents)?)),
         }
     }
 
@@ -166,6 +168,10 @@ pub(super) async fn is_being_removed(connection: &Connection) -> Outcome<bool> {
         }
     };
     Ok(connection.call(ask).await?.is_some_and(|it| it.is_being_removed))
+}
+
+fn only_page<T>(contents: &Contents, items: Vec<T>) -> Page<T> {
+    Page { items, more: false, revision: contents.head.revision }
 }
 
 fn objects_of(contents: &Contents) -> Outcome<Vec<Object>> {

@@ -5,6 +5,7 @@ use holdfast_client::stm::Key;
 
 use super::key::parse_key;
 use crate::cluster::{CallArgs, ReadArgs};
+use crate::commands::fence::FenceArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct StmArgs {
@@ -39,6 +40,8 @@ pub(crate) enum StmVerb {
         /// Type of the value; bytes and pickle are not checked
         #[arg(long, value_enum, default_value = "json")]
         codec: CodecName,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Delete a variable; exit 1 if it does not exist or --if-version does not match
     #[command(visible_aliases = ["rm", "delete", "remove"])]
@@ -49,6 +52,8 @@ pub(crate) enum StmVerb {
         /// Delete only if the variable has this version
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// List the keys and versions of variables
     #[command(visible_alias = "ls")]
@@ -65,6 +70,8 @@ pub(crate) enum StmVerb {
         /// The steps, one per argument; if omitted or -, reads one step per line from stdin
         #[arg(value_name = "STEP")]
         steps: Vec<String>,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Print all variables as of a single revision
     Dump {

@@ -10,19 +10,20 @@ mod key;
 mod script;
 
 use holdfast_client::stm::{
-    Codec, CommitError, Conflict, Content, Interrupt, Key, Plan, Prefix, Store, TransactError,
-    Variable,
+    Codec, CommitError, Conflict, Content, Interrupt, Key, Plan, Prefix, TransactError, Variable,
 };
 use holdfast_client::{WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
+use super::fence::FenceArgs;
 use super::state::value::{check_json, read_value, shown};
 use super::watch;
 use crate::cluster::Connection;
 use crate::files::Input;
+use crate::output::long_list::LongList;
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, Table, bytes_json, bytes_text, print_json,
-    print_line, with_schema,
+    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_text, print_json, print_line,
+    with_schema,
 };
 use args::CodecName;
 use key::bad_key;
@@ -44,20 +45,22 @@ pub(crate) async fn run(args: &StmArgs, output: Output) -> Outcome<Exit> {
 async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> Outcome<Exit> {
     match verb {
         StmVerb::Get { key, read } => get(&connection.reading(read.local), key, output).await,
-        StmVerb::Put { key, value, if_version, codec } => {
+        StmVerb::Put { key, value, if_version, codec, fence } => {
             let content = content(&read_value(value, true)?, *codec)?;
             let plan = expecting(key, *if_version).put(key.clone(), content);
-            put(connection, key, plan, output).await
+            put(connection, fence, key, plan, output).await
         }
-        StmVerb::Del { key, if_version: None } => delete(connection, key, output).await,
-        StmVerb::Del { key, if_version } => {
+        StmVerb::Del { key, if_version: None, fence } => {
+            delete(connection, fence, key, output).await
+        }
+        StmVerb::Del { key, if_version, fence } => {
             let plan = expecting(key, *if_version).delete(key.clone());
-            put(connection, key, plan, output).await
+            put(connection, fence, key, plan, output).await
         }
         StmVerb::List { prefix, read } => {
             list(&connection.reading(read.local), prefix.as_ref(), output).await
         }
-        StmVerb::Txn { steps } => transact(connection, steps, output).await,
+        StmVerb::Txn { steps, fence } => transact(connection, fence, steps, output).await,
         StmVerb::Dump { prefix, read } => {
             dump(&connection.reading(read.local), prefix.as_ref(), output).await
         }
@@ -95,8 +98,14 @@ fn expecting(key: &Key, version: Option<u64>) -> Plan {
 }
 
 /// Writes or deletes one variable.
-async fn put(connection: &Connection, key: &Key, plan: Plan, output: Output) -> Outcome<Exit> {
-    let committed = commit(connection, plan).await?;
+async fn put(
+    connection: &Connection,
+    fence: &FenceArgs,
+    key: &Key,
+    plan: Plan,
+    output: Output,
+) -> Outcome<Exit> {
+    let committed = commit(connection, fence, plan).await?;
     output.answer(&put_text(&committed), || {
         let mut answer = match &committed {
             Ok(revision) => json!({ "written": true, "mod_revision": revision.to_string() }),
@@ -127,14 +136,13 @@ fn put_text(committed: &Result<u64, Conflict>) -> String {
     }
 }
 
-/// Returns an STM handle that retries a commit while the cluster is busy, until the call timeout has passed.
-fn writer(connection: &Connection) -> Store {
-    connection.client.stm().with_budget(connection.client.call_timeout())
-}
-
 /// Commits `plan`. Returns the commit's revision, or the conflict if a comparison failed.
-async fn commit(connection: &Connection, plan: Plan) -> Outcome<Result<u64, Conflict>> {
-    let mut commit = writer(connection).prepare(plan);
+async fn commit(
+    connection: &Connection,
+    fence: &FenceArgs,
+    plan: Plan,
+) -> Outcome<Result<u64, Conflict>> {
+    let mut commit = fence.store(connection).await?.prepare(plan);
     let committed = async {
         match commit.commit().await {
             Ok(revision) => Ok(Ok(revision)),
@@ -149,8 +157,13 @@ async fn commit(connection: &Connection, plan: Plan) -> Outcome<Result<u64, Conf
     connection.call(committed).await
 }
 
-async fn delete(connection: &Connection, key: &Key, output: Output) -> Outcome<Exit> {
-    let was_there = match writer(connection).delete(key).await {
+async fn delete(
+    connection: &Connection,
+    fence: &FenceArgs,
+    key: &Key,
+    output: Output,
+) -> Outcome<Exit> {
+    let was_there = match fence.store(connection).await?.delete(key).await {
         Ok(was_there) => was_there,
         Err(error) => return Err(transact_failure(connection, error).await),
     };
@@ -186,15 +199,17 @@ async fn transact_failure(connection: &Connection, error: TransactError<Interrup
 
 async fn list(connection: &Connection, prefix: Option<&Key>, output: Output) -> Outcome<Exit> {
     let store = connection.client.stm();
-    let variables = connection.call(store.versions(&prefix_of(prefix)?)).await?.variables;
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
-    for Variable { key, version, mod_revision, .. } in variables {
+    let snapshot = connection.call(store.versions(&prefix_of(prefix)?)).await?;
+    let (names, header) = (("holdfast.stm.list/v1", "variables"), &["KEY", "VERSION", "REVISION"]);
+    let mut list = LongList::new(output, names, header, Some(snapshot.revision));
+    for Variable { key, version, mod_revision, .. } in snapshot.variables {
         let (key, version, at) = (key.to_string(), version.to_string(), mod_revision.to_string());
-        json.push(json!({ "key": key, "version": version, "mod_revision": at }));
-        rows.push([key, version, at]);
+        list.push(
+            || [key.clone(), version.clone(), at.clone()],
+            || json!({ "key": key, "version": version, "mod_revision": at }),
+        );
     }
-    let table = Table::new(&["KEY", "VERSION", "REVISION"], rows);
-    output.list("holdfast.stm.list/v1", "variables", &table, json);
+    list.finish();
     Ok(Exit::Done)
 }
 
@@ -209,11 +224,12 @@ async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> 
             }
             output.note(&format!("at revision {}", snapshot.revision));
         }
-        Format::Json => output.answer("", || {
-            let revision = snapshot.revision.to_string();
-            let rows: Value = snapshot.variables.iter().map(row).collect();
-            json!({ "schema": "holdfast.stm.dump/v1", "revision": revision, "variables": rows })
-        }),
+        Format::Json => {
+            let names = ("holdfast.stm.dump/v1", "variables");
+            let mut list = LongList::new(output, names, &[], Some(snapshot.revision));
+            snapshot.variables.iter().for_each(|it| list.push(|| [], || row(it)));
+            list.finish();
+        }
         Format::Jsonl => {
             snapshot.variables.iter().for_each(|it| print_json(&row_at(it, snapshot.revision)));
         }
@@ -221,12 +237,17 @@ async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> 
     Ok(Exit::Done)
 }
 
-async fn transact(connection: &Connection, steps: &[String], output: Output) -> Outcome<Exit> {
+async fn transact(
+    connection: &Connection,
+    fence: &FenceArgs,
+    steps: &[String],
+    output: Output,
+) -> Outcome<Exit> {
     let plan = match steps.is_empty() || steps == ["-"] {
         true => plan(Input::stdin()?.text(SCRIPT_BYTES_MAX)?.lines())?,
         false => plan(steps.iter().map(String::as_str))?,
     };
-    let committed = commit(connection, plan).await?;
+    let committed = commit(connection, fence, plan).await?;
     output.answer_lines(txn_text(&committed).lines(), || txn_json(&committed));
     Ok(if committed.is_ok() { Exit::Done } else { Exit::No })
 }

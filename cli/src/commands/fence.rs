@@ -1,0 +1,92 @@
+//! The flags with which every write of a value or a variable names its claim or its lock.
+
+use std::str::FromStr;
+
+use clap::Args;
+use holdfast_client::stm::Store;
+use holdfast_client::{Fence, LockFence, State};
+
+use super::changesource::claim;
+use crate::cluster::Connection;
+use crate::output::{Code, Failure, Outcome};
+
+#[derive(Debug, Args)]
+pub(crate) struct FenceArgs {
+    /// Write only while this claim of a change source is valid; see HOLDFAST_CLAIM_FENCE
+    #[arg(long, value_name = "CHANGESOURCE:FENCE", allow_hyphen_values = true)]
+    fence: Option<FenceRef>,
+    /// Write only while this lock is held; see HOLDFAST_LOCK_FENCE
+    #[arg(long, value_name = "LOCK:FENCE", allow_hyphen_values = true, conflicts_with = "fence")]
+    lock: Option<FenceRef>,
+}
+
+impl FenceArgs {
+    /// The API of object state, under the fence.
+    pub(super) async fn state(&self, connection: &Connection) -> Outcome<State> {
+        let state = connection.client.state();
+        Ok(match (self.claim(connection).await?, self.lock()) {
+            (Some(claim), _) => state.with_fence(claim),
+            (None, Some(lock)) => state.with_fence(lock),
+            (None, None) => state,
+        })
+    }
+
+    /// The API of variables, under the fence. It retries a commit until the call timeout while the cluster is busy.
+    pub(super) async fn store(&self, connection: &Connection) -> Outcome<Store> {
+        let store = connection.client.stm().with_budget(connection.client.call_timeout());
+        Ok(match (self.claim(connection).await?, self.lock()) {
+            (Some(claim), _) => store.with_claim(claim),
+            (None, Some(lock)) => store.with_fence(lock),
+            (None, None) => store,
+        })
+    }
+
+    /// Looks up the change source of `--fence`. A missing one counts as a stale fence, because exit code 1 would tell
+    /// the caller that another write has won.
+    async fn claim(&self, connection: &Connection) -> Outcome<Option<Fence>> {
+        let Some(FenceRef { name, token }) = &self.fence else { return Ok(None) };
+        match claim::find(connection, name).await {
+            Ok(source) => Ok(Some(Fence { change_source: source.id, token: *token })),
+            Err(failure) if failure.code == Code::Absent => {
+                Err(Failure { code: Code::StaleFence, ..failure })
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn lock(&self) -> Option<LockFence> {
+        self.lock.clone().map(|FenceRef { name, token }| LockFence { lock: name, token })
+    }
+}
+
+/// Identifies a claim on a change source or lock, by the name of that source or lock and by the claim's fence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct FenceRef {
+    /// The name of the change source or lock. It may contain colons.
+    name: String,
+    token: u64,
+}
+
+impl FromStr for FenceRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let wanted = || "write a fence as git-main:12".to_owned();
+        let (name, token) = text.rsplit_once(':').ok_or_else(wanted)?;
+        let token = token.parse().map_err(|_| wanted())?;
+        Ok(Self { name: name.to_owned(), token })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fences() {
+        let fence = "git:main:12".parse::<FenceRef>().unwrap();
+        assert_eq!((fence.name.as_str(), fence.token), ("git:main", 12));
+        assert!("git-main".parse::<FenceRef>().is_err());
+        assert!("git-main:x".parse::<FenceRef>().is_err());
+    }
+}

@@ -1,0 +1,77 @@
+//! `holdfast state follow`: prints the values of an object in batches, each with the cursor to resume from.
+
+use std::time::Duration;
+
+use holdfast_client::{Batch, Error};
+use serde_json::{Value, json};
+
+use super::source::Source;
+use crate::cluster::Connection;
+use crate::output::{Code, Exit, Format, Outcome, Output, bytes_json, bytes_line};
+use crate::words::ObjectName;
+
+/// How often an object that does not exist yet is looked up.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const START_AGAIN: &str = "follow without --after to get all present values again";
+
+pub(super) async fn run(
+    connection: &Connection,
+    object: &ObjectName,
+    after: Option<&str>,
+    output: Output,
+) -> Outcome<Exit> {
+    // Scripts read JSON from this command for days, and their logs should say why nothing arrives.
+    let notes = Output { format: Format::Text };
+    let id = match Source::cluster(connection, false).existing(object).await {
+        Err(failure)
+            if failure.code == Code::Absent && after.is_none_or(|it| it.trim().is_empty()) =>
+        {
+            notes.note(&format!("waiting for object {object}"));
+            created(connection, object).await?
+        }
+        found => found?,
+    };
+    let mut follower = connection.client.state().follow(id, after);
+    let error = loop {
+        let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
+        match follower.next_reporting(outage).await {
+            Ok(batch) => print(&batch, output),
+            Err(error) => break error,
+        }
+    };
+    let failure = connection.explain(&error).await;
+    let is_of_cursor = matches!(error.reason(), Some("OTHER_CLUSTER" | "BAD_CURSOR"));
+    Err(if is_of_cursor { failure.help(START_AGAIN) } else { failure })
+}
+
+/// Waits until the object exists, and returns its id.
+async fn created(connection: &Connection, object: &ObjectName) -> Outcome<i64> {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        match connection.client.state().find_object_id(&object.name, &object.class).await {
+            Ok(Some(id)) => return Ok(id),
+            Ok(None) | Err(Error::Unavailable { .. }) => {}
+            Err(error) => return Err(connection.explain(&error).await),
+        }
+    }
+}
+
+fn print(Batch { revision, values, cursor, .. }: &Batch, output: Output) {
+    let lines = values.iter().map(|(key, value)| match value {
+        Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
+        None => format!("{revision}  {key}  deleted"),
+    });
+    let items = values
+        .iter()
+        .map(|(key, value)| json!({ "key": key, "value": value.as_deref().map(bytes_json) }));
+    // As in a watch, `-o json` prints one object per line too.
+    let format = if output.format == Format::Text { Format::Text } else { Format::Jsonl };
+    Output { format }.answer_lines(lines.chain([format!("cursor  {cursor}")]), || {
+        json!({
+            "schema": "holdfast.state.follow/v1",
+            "revision": revision.to_string(),
+            "cursor": cursor,
+            "items": Value::from_iter(items),
+        })
+    });
+}

@@ -1,0 +1,92 @@
+//! Prints a list that grows with the stored data, in the formats of [`Output::list`], with a bounded amount of memory.
+
+use std::io;
+
+use serde_json::{Value, json};
+
+use super::{Audience, Format, Output, Table, print, with_schema, write};
+
+/// Rows of a table that are aligned together. They take some tens of MiB at most.
+const ROWS_MAX: usize = 10_000;
+/// JSON is written in pieces of about this size, which is that of a pipe's buffer.
+const JSON_BYTES_MAX: usize = 64 << 10;
+
+/// A list with `N` columns that is being printed.
+pub(crate) struct LongList<const N: usize> {
+    output: Output,
+    schema: &'static str,
+    header: &'static [&'static str; N],
+    /// A watch from the next revision reports every change that the list lacks.
+    revision: Option<u64>,
+    count: usize,
+    rows: Vec<[String; N]>,
+    json: String,
+    /// What follows the last item with `-o json`.
+    json_end: String,
+}
+
+impl<const N: usize> LongList<N> {
+    pub(crate) fn new(
+        output: Output,
+        (schema, member): (&'static str, &str),
+        header: &'static [&'static str; N],
+        revision: Option<u64>,
+    ) -> Self {
+        let (rows, json, json_end) = Default::default();
+        let mut list =
+            LongList { output, schema, header, revision, count: 0, rows, json, json_end };
+        if output.format == Format::Json {
+            list.json = format!("{:#}\n", list.labelled(json!({ member: [] })));
+            list.json_end = list.json.split_off(list.json.find(']').expect("it has an array"));
+        }
+        list
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        cells: impl FnOnce() -> [String; N],
+        json: impl FnOnce() -> Value,
+    ) {
+        if self.rows.len() == ROWS_MAX || self.json.len() >= JSON_BYTES_MAX {
+            self.flush();
+        }
+        match self.output.format {
+            Format::Text => self.rows.push(cells()),
+            Format::Json => {
+                let comma = if self.count == 0 { "" } else { "," };
+                self.json += &format!("{comma}\n{:#}", json()).replace('\n', "\n    ");
+            }
+            Format::Jsonl => self.json += &format!("{}\n", self.labelled(json())),
+        }
+        self.count += 1;
+    }
+
+    pub(crate) fn finish(mut self) {
+        if self.output.format == Format::Json && self.count > 0 {
+            self.json += "\n  ";
+        }
+        self.json += &self.json_end;
+        self.flush();
+        if let Some(revision) = self.revision {
+            self.output.note(&format!("at revision {revision}"));
+        }
+    }
+
+    fn labelled(&self, mut object: Value) -> Value {
+        if let Some(revision) = self.revision {
+            object["revision"] = json!(revision.to_string());
+        }
+        with_schema(self.schema, object)
+    }
+
+    fn flush(&mut self) {
+        if self.output.format != Format::Text {
+            return write(
+                Audience::of(&io::stdout()).json(std::mem::take(&mut self.json)).as_bytes(),
+            );
+        }
+        let text = Table::new(self.header, self.rows.drain(..)).text();
+        let without_header = text.split_once('\n').filter(|_| self.count > ROWS_MAX);
+        print(without_header.map_or(&text, |(_, rows)| rows));
+    }
+}
