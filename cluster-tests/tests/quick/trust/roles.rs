@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::persistence::{Object, make_store};
-use holdfast_cluster_tests::{Cluster, Options, bound, holdfast, millis, report};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, holdfast, millis, report};
 use holdfast_proto::v1;
 use prost::Message as _;
 use tonic::Code;
@@ -76,16 +76,22 @@ async fn each_role_makes_only_its_calls_in_only_its_namespaces() -> anyhow::Resu
     let endpoint = cluster.endpoint(follower);
     let admin = cluster.credential().context("secured")?.file().token.bearer();
     for (method, _) in calls() {
-        let anonymous = Wire::tls(&cluster, &endpoint, None).await?;
-        let guessing = anonymous.clone().with("authorization", "Bearer hfc1_00");
-        for wire in [
-            anonymous,
-            guessing,
-            Wire::plain(&endpoint).await?.with("authorization", admin.to_str()?),
-        ] {
-            let status = wire.status(method, ()).await;
-            ensure!(status.code() == Code::Unauthenticated, "{method}: {status}");
-        }
+        let began = Instant::now();
+        let guess = loop {
+            let anonymous = Wire::tls(&cluster, &endpoint, None).await?;
+            let guessing = anonymous.clone().with("authorization", "Bearer hfc1_00");
+            let plain = Wire::plain(&endpoint).await?.with("authorization", admin.to_str()?);
+            for wire in [anonymous, plain] {
+                let status = wire.status(method, ()).await;
+                ensure!(status.code() == Code::Unauthenticated, "{method}: {status}");
+            }
+            // A follower judges an unknown token only if its leader answers in time.
+            let guess = guessing.status(method, ()).await;
+            if guess.code() != Code::Unavailable || began.elapsed() > HANG {
+                break guess;
+            }
+        };
+        ensure!(guess.code() == Code::Unauthenticated, "{method}: {guess}");
     }
     report(
         "roles",
@@ -113,8 +119,10 @@ async fn session(wire: &Wire) -> anyhow::Result<v1::WriteContext> {
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(3).await?;
-    let owner = Wire::of(&cluster, 0, &add(&cluster, "owner", &[])?).await?;
-    let other = Wire::of(&cluster, 1, &add(&cluster, "other", &[])?).await?;
+    // Connect last, because a node soon closes a connection that has shown no token.
+    let (owner, other) = (add(&cluster, "owner", &[])?, add(&cluster, "other", &[])?);
+    let owner = Wire::of(&cluster, 0, &owner).await?;
+    let other = Wire::of(&cluster, 1, &other).await?;
     let (mut ours, mut theirs, name) =
         (session(&owner).await?, session(&other).await?, || "a".to_owned());
     let first = request!(ours, GetObjectIdRequest { name: name(), class_name: name() });
@@ -195,7 +203,7 @@ async fn a_client_works_until_it_is_removed() -> anyhow::Result<()> {
     let ci = add(&cluster, "ci", &[])?;
     add(&cluster, "reader", &["--read-only"])?;
     let (file, program) = (text(ci.path()), holdfast()?);
-    let locked = ["lock", "--credential", file, "a", "--", text(&program)];
+    let locked = ["lock", "--credential", file, "--ttl", "1h", "a", "--", text(&program)];
     cluster.succeed(&[&locked[..], &["state", "set", "a", "b", "7"]].concat())?;
     ensure!(cluster.ok("state get a b --credential @/reader.credential")? == "7\n");
     let elsewhere = "state list --credential @/ci.credential --namespace x";
