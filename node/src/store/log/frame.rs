@@ -17,6 +17,8 @@ use bytes::Bytes;
 pub(super) const HEADER_BYTES: usize = 32;
 /// Records begin at multiples of this many bytes.
 pub(super) const ALIGNED_TO: usize = 8;
+/// Maximum entry size: 60 MiB, far above any limit of the upper layers.
+pub(super) const ENTRY_BYTES_MAX: usize = 60 << 20;
 
 /// What a record means; see [`Record`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +121,13 @@ impl Header {
             kind,
             index: u64::from_le_bytes(*index),
         };
-        (header.crc == checksum(bytes, spot)).then_some(header)
+        (header.is_possible() && header.crc == checksum(bytes, spot)).then_some(header)
+    }
+
+    /// Whether a log can have written these numbers. Readers compute the record's end and the next index from them.
+    fn is_possible(&self) -> bool {
+        self.payload_bytes() <= ENTRY_BYTES_MAX
+            && (self.index < u64::MAX || self.kind == Kind::Truncated)
     }
 
     pub(super) fn payload_bytes(&self) -> usize {
@@ -181,6 +189,22 @@ mod tests {
         assert!(read(&bytes, Spot { file: 4, ..SPOT }).is_none());
         let moved = [&[0; 8], &bytes[..]].concat();
         assert!(read(&moved, Spot { offset: 8, ..SPOT }).is_none());
+    }
+
+    #[test]
+    fn impossible_numbers_are_damage_even_with_the_right_checksum() {
+        let is_read = |kind, index, bytes| {
+            let record = Record { kind, index, payload: Bytes::new() };
+            let mut header = Header { bytes, ..Header::new(&record, SPOT, 0, 0) };
+            header.crc = checksum(&header.to_bytes(), SPOT);
+            Header::parse(&header.to_bytes(), SPOT).is_some()
+        };
+        let lengths = [60 << 20, (60 << 20) + 1, u32::MAX];
+        assert_eq!(lengths.map(|bytes| is_read(Kind::Entry, 1, bytes)), [true, false, false]);
+        for kind in [Kind::Entry, Kind::Purged] {
+            assert!(is_read(kind, u64::MAX - 1, 0) && !is_read(kind, u64::MAX, 0));
+        }
+        assert!(is_read(Kind::Truncated, u64::MAX, 0));
     }
 
     #[test]

@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use files::Files;
+use frame::ENTRY_BYTES_MAX;
 pub(super) use frame::{Kind, Record};
 use summary::Summary;
 use tail::{TAIL_BYTES_MAX, Tail};
@@ -41,8 +42,6 @@ use super::dir::layout::LogFormat;
 use super::queue::{Queue, Thread, finish_all};
 use super::{DataDir, Done, GroupCommits, StoreError, locked};
 
-/// Maximum entry size: 60 MiB, far above any limit of the upper layers.
-const ENTRY_BYTES_MAX: usize = 60 << 20;
 /// How many bytes of the newest entries are cached at startup, to serve slightly lagging followers from memory.
 const PRELOAD_BYTES_MAX: usize = 4 << 20;
 
