@@ -425,6 +425,24 @@ mod tests {
     }
 
     #[test]
+    fn an_impossible_size_of_a_body_is_not_added_up() {
+        let with_row = |key: &[u8], before: &[u8], bytes: u64| {
+            // The size is a varint of eight bytes, and one field follows it.
+            let value = [before, &[253], &bytes.to_le_bytes(), &[0]].concat();
+            let mut state = State::new();
+            state.header.digest.add(key, &value);
+            State::from_rows([(key.into(), value.into()), state.header_row()])
+        };
+        let (chunk, object) = ([0x64; 33], [&b"\x60n\0\0"[..], &[0; 16]].concat());
+        let limit = crate::base::limits::OBJECT_BYTES_MAX;
+        for (bytes, is_possible) in [(limit, true), (limit + 1, false), (u64::MAX, false)] {
+            assert_eq!(with_row(&chunk, &[1], bytes).is_ok(), is_possible);
+            let state = with_row(&object, &[1, 0, 0, 0], bytes).expect("only the usage reads it");
+            assert_eq!(state.usage_of("n").bytes() > limit, is_possible);
+        }
+    }
+
+    #[test]
     fn a_clone_is_a_snapshot() {
         let mut state = some_state();
         let snapshot = state.clone();

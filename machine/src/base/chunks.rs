@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::Bytes;
 use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
-use crate::base::fault::Fault;
+use crate::base::fault::{Fault, spell_key};
+use crate::base::limits::OBJECT_BYTES_MAX;
 use crate::base::table::{Described, Table, Touched, Txn, Value, View};
 
 /// Chunks by hash.
@@ -123,10 +124,17 @@ fn named(view: View<'_>, hash: Hash) -> Result<Chunk, Fault> {
 
 /// Number of bytes stored outside the row itself: the chunk's length for a chunk row, and 0 for any other row.
 pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
-    match CHUNKS.row(key, Some(value)) {
-        None => Ok(0),
-        Some(row) => Ok(row?.1.map_or(0, |chunk| chunk.bytes)),
+    let Some(row) = CHUNKS.row(key, Some(value)) else { return Ok(0) };
+    checked_bytes(key, row?.1.map_or(0, |chunk| chunk.bytes))
+}
+
+/// Checks the size that the row `key` gives for a body, so that the sum of all such sizes cannot overflow.
+pub(crate) fn checked_bytes(key: &[u8], bytes: u64) -> Result<u64, Fault> {
+    if bytes > OBJECT_BYTES_MAX {
+        let source = CodecError::Malformed(format!("no body has {bytes} bytes"));
+        return Err(Fault::CorruptRow { key: spell_key(key), source });
     }
+    Ok(bytes)
 }
 
 /// Returns `(hash, true)` if a changed row adds a chunk, `(hash, false)` if it removes one, and otherwise `None`.

@@ -63,7 +63,7 @@ impl Object {
 pub(crate) fn amount(key: &[u8], value: &[u8]) -> Option<Result<Amount, Fault>> {
     OBJECTS.row(key, Some(value)).map(|row| {
         let ((_, _, upload), object) = row?;
-        let bytes = object.map_or(0, |object| object.body_bytes);
+        let bytes = chunks::checked_bytes(key, object.map_or(0, |object| object.body_bytes))?;
         Ok(Amount { count: u64::from(upload == SETTLED), bytes })
     })
 }
