@@ -5,7 +5,7 @@
 //! A layer is a top-level module. Each layer imports only the layers below it in this list, and
 //! `cluster-tests/tests/quick/repository/imports.rs` checks that rule.
 //!
-//! 1. `recovery`, `sim`: tools for the data directory of a stopped node, and the simulation of whole clusters
+//! 1. `recovery`, `sim`, `fuzz`: tools for a stopped node's data; simulated clusters; access for the fuzz targets
 //! 2. `serve`: starting and stopping a node, and its two ports
 //! 3. `web`: the HTTP interface, the status page and the metrics
 //! 4. `grpc`: the services for clients and for other nodes, and who may call them
@@ -35,6 +35,9 @@
 
 mod assemble;
 pub mod config;
+#[cfg(feature = "fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(not(feature = "sim"))]
 mod grpc;
 mod monitoring;

@@ -26,6 +26,8 @@ struct Client {
 /// Runs one script. Holds the state under test, the script's clients, and the simulated clock.
 pub(crate) struct Runner {
     state: State,
+    /// The entries that were applied. The fuzz targets start from them.
+    pub(crate) log: Vec<Entry>,
     clients: BTreeMap<String, Client>,
     clock_ms: u64,
     /// The requests collected between `begin` and `commit`, each with the client that made it.
@@ -39,6 +41,7 @@ impl Runner {
     pub(crate) fn new() -> Self {
         Runner {
             state: State::new(),
+            log: Vec::new(),
             clients: BTreeMap::new(),
             clock_ms: 0,
             open: None,
@@ -55,6 +58,7 @@ impl Runner {
         let index = self.state.header().applied.map_or(0, |applied| applied.index + 1);
         let at = LogPosition { term: 1, index };
         let applied = self.state.apply(at, Payload::Batch(&entry))?;
+        self.log.push(entry);
         let mut out = String::new();
         for (name, response) in names.iter().zip(&applied.responses) {
             if let Ok(Reply::Session(sessions::Reply::Opened { session, .. })) = response.outcome {

@@ -12,7 +12,7 @@ mod forward;
 pub(crate) mod header;
 mod lists;
 pub(crate) mod peer;
-mod predecode;
+pub(crate) mod predecode;
 pub(crate) mod routes;
 pub(crate) mod services;
 pub(crate) mod status;

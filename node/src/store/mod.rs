@@ -77,6 +77,8 @@ pub use state::pending::RowChange;
 pub(crate) use state::rewrite::Terms;
 pub use state::rewrite::{Contents, EachRow};
 pub use state::table::Row;
+#[cfg(feature = "fuzz")]
+pub(crate) use state::table::fuzz as pages;
 
 /// Called once, from a store thread, with the outcome of a durable write.
 ///

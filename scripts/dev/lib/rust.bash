@@ -21,7 +21,7 @@ system=(--features holdfast-cluster-tests/system "${optimised[@]}")
 
 # The unit tests of the node and the machine compile several times as fast without optimisation, so they have a separate
 # call of cargo. The excluded crates have no unit tests.
-library_tests=(--lib --exclude holdfast-sim --exclude holdfast-cluster-tests "${quick[@]}")
+library_tests=(--lib --exclude holdfast-sim --exclude holdfast-fuzz --exclude holdfast-cluster-tests "${quick[@]}")
 library_tests+=(--config profile.dev.package.holdfast-machine.opt-level=0)
 other_tests=(--bin holdfast --test it "${system[@]}")
 

@@ -73,7 +73,7 @@ pub(super) fn client_call(node: Arc<Node>, request: Request) -> Result<Request, 
 }
 
 /// Sets up the list-length check for each message of a call on the peer port.
-pub(super) fn peer_call(request: Request) -> Request {
+pub(crate) fn peer_call(request: Request) -> Request {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return request };
     if !screen.looks_at(screen.bytes_max) {
         return request;

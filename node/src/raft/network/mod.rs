@@ -7,7 +7,7 @@ mod consensus;
 #[cfg(not(feature = "sim"))]
 mod dial;
 mod peers;
-mod snapshot;
+pub(crate) mod snapshot;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod socket;
 

@@ -123,7 +123,10 @@ fn send_frames(
 }
 
 /// Sends all rows, with the header row last. Returns their number and checksum.
-fn send_rows(state: &State, send: impl Fn(Frame) -> io::Result<()>) -> io::Result<(u64, u32)> {
+pub(crate) fn send_rows(
+    state: &State,
+    send: impl Fn(Frame) -> io::Result<()>,
+) -> io::Result<(u64, u32)> {
     let mut crc = crc32fast::Hasher::new();
     let mut buffer = BytesMut::with_capacity(FRAME_BYTES_MAX);
     let mut rows = 0;
@@ -164,10 +167,7 @@ type Row = (Arc<[u8]>, Arc<[u8]>);
 pub(crate) struct Received {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
-    buffer: BytesMut,
-    key: Option<Arc<[u8]>>,
-    rows: Vec<Row>,
-    crc: crc32fast::Hasher,
+    rows: RowDecoder,
     store: StateStore,
     pub(crate) priority: Priority,
     /// The state that is being built; `None` until the first body arrives.
@@ -189,10 +189,7 @@ impl Received {
         Ok(Received {
             vote: convert::vote_from_wire(header.vote).map_err(damaged)?,
             meta: codec::decode("snapshot metadata", &header.meta)?,
-            buffer: BytesMut::new(),
-            key: None,
-            rows: Vec::new(),
-            crc: crc32fast::Hasher::new(),
+            rows: RowDecoder::default(),
             store,
             priority: if header.urgent { Priority::Normal } else { Priority::Low },
             building: None,
@@ -212,7 +209,39 @@ impl Received {
         Ok(())
     }
 
-    pub(crate) fn rows(&mut self, frame: &Bytes) -> io::Result<()> {
+    pub(crate) fn rows(&mut self, frame: &[u8]) -> io::Result<()> {
+        self.rows.add(frame)
+    }
+
+    /// Verifies the counts, checksum, digest and bodies, and builds the state. This is slow, so do not call it on a
+    /// runtime thread.
+    pub(crate) fn finish(self, end: &peer::SnapshotEnd) -> io::Result<(Vote, Snapshot)> {
+        let rows = self.rows.finish(end)?;
+        if self.bodies != end.bodies {
+            return Err(damaged(format_args!("{} of {} bodies arrived", self.bodies, end.bodies)));
+        }
+        // Reserve the disk space now, because a failure to write the rows during installation would stop the node.
+        let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+        let reservation = self.store.reserve(space::generation(bytes, rows.len(), 0))?;
+        let state = State::from_rows(rows).map_err(damaged)?;
+        let mut building = self.building.map_or_else(|| self.store.build(), Ok)?;
+        building.hold(reservation);
+        let snapshot = Image::arrived(state, building, self.priority)?;
+        Ok((self.vote, Snapshot { meta: self.meta, snapshot }))
+    }
+}
+
+/// Decodes the frames of [`send_rows`].
+#[derive(Default)]
+pub(crate) struct RowDecoder {
+    buffer: BytesMut,
+    key: Option<Arc<[u8]>>,
+    rows: Vec<Row>,
+    crc: crc32fast::Hasher,
+}
+
+impl RowDecoder {
+    pub(crate) fn add(&mut self, frame: &[u8]) -> io::Result<()> {
         self.crc.update(frame);
         self.buffer.put_slice(frame);
         while let Some(part) = self.part()? {
@@ -242,9 +271,8 @@ impl Received {
         Ok(Some(Arc::from(&part[..])))
     }
 
-    /// Verifies the counts, checksum, digest and bodies, and builds the state. This is slow, so do not call it on a
-    /// runtime thread.
-    pub(crate) fn finish(self, end: &peer::SnapshotEnd) -> io::Result<(Vote, Snapshot)> {
+    /// Verifies the number of rows and their checksum.
+    pub(crate) fn finish(self, end: &peer::SnapshotEnd) -> io::Result<Vec<Row>> {
         let rows = self.rows.len() as u64;
         if rows != end.rows || self.key.is_some() || !self.buffer.is_empty() {
             return Err(damaged(format_args!("{rows} of {} rows arrived", end.rows)));
@@ -256,17 +284,7 @@ impl Received {
                 end.crc32
             )));
         }
-        if self.bodies != end.bodies {
-            return Err(damaged(format_args!("{} of {} bodies arrived", self.bodies, end.bodies)));
-        }
-        // Reserve the disk space now, because a failure to write the rows during installation would stop the node.
-        let bytes = self.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let reservation = self.store.reserve(space::generation(bytes, self.rows.len(), 0))?;
-        let state = State::from_rows(self.rows).map_err(damaged)?;
-        let mut building = self.building.map_or_else(|| self.store.build(), Ok)?;
-        building.hold(reservation);
-        let snapshot = Image::arrived(state, building, self.priority)?;
-        Ok((self.vote, Snapshot { meta: self.meta, snapshot }))
+        Ok(self.rows)
     }
 }
 

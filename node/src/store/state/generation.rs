@@ -11,11 +11,8 @@ use std::sync::Arc;
 use super::bodies::Bodies;
 use super::db::Changes;
 use super::rows;
-use super::table::{Row, Table};
+use super::table::{KEY_BYTES_MAX, Row, Table};
 use crate::store::{DataDir, StoreError, reclaim, space};
-
-/// Maximum key length in bytes, far above the length of any name.
-const KEY_BYTES_MAX: usize = 8 << 10;
 
 pub(crate) struct Generation {
     pub(super) table: Table,

@@ -21,6 +21,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ use super::db::{Changes, Db};
 /// Key and value of a row.
 pub type Row = (Arc<[u8]>, Arc<[u8]>);
 
+/// Maximum key length in bytes, far above the length of any name.
+pub(super) const KEY_BYTES_MAX: usize = 8 << 10;
 const PAGES: u8 = 0x05;
 const CHECKPOINT: &[u8] = &[0x06];
 /// The bytes of the stream in a full page. With its checksum and sled's counter, it fills an allocator size class.
@@ -54,7 +57,7 @@ pub(super) struct Table {
 
 impl Table {
     /// Reads the last checkpoint: its applied index, and its rows in key order. Keeps no replaced value in memory.
-    pub(super) fn read(db: &Db) -> io::Result<(Self, u64, Vec<Row>)> {
+    pub(super) fn read(db: &impl Source) -> io::Result<(Self, u64, Vec<Row>)> {
         let (applied_index, pages) = match db.get(CHECKPOINT)?.as_deref().map(<[u8]>::as_chunks) {
             None => (0, 0),
             Some((&[index, pages], [])) => (u64::from_be_bytes(index), u64::from_be_bytes(pages)),
@@ -75,7 +78,7 @@ impl Table {
     /// Calls `each` with the key and the value of every change in the pages, oldest first.
     pub(super) fn replay(
         &self,
-        db: &Db,
+        db: &impl Source,
         mut each: impl FnMut(&[u8], Option<&[u8]>) -> io::Result<()>,
     ) -> io::Result<()> {
         let (mut stream, mut key) = (Vec::new(), Vec::new());
@@ -83,7 +86,8 @@ impl Table {
             read_page(db, number, &mut stream)?;
             let mut unread = stream.as_slice();
             while let Some(Change { shared, rest, value }) = Change::take(&mut unread) {
-                if shared > key.len() {
+                // Without the limit, keys that extend each other would take memory quadratic in the stream's size.
+                if shared > key.len() || shared + rest.len() > KEY_BYTES_MAX {
                     return Err(db.damaged(format_args!("page {number} has a malformed row")));
                 }
                 key.truncate(shared);
@@ -135,6 +139,22 @@ impl Table {
         let record = [applied_index, self.pages].map(u64::to_be_bytes);
         changes.put(CHECKPOINT.to_vec(), record.as_flattened());
         Ok(())
+    }
+}
+
+/// Where pages are read from: a database, or the memory of a fuzz target.
+pub(super) trait Source {
+    fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>>;
+    fn damaged(&self, cause: impl Display) -> io::Error;
+}
+
+impl Source for Db {
+    fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
+        Db::get(self, key)
+    }
+
+    fn damaged(&self, cause: impl Display) -> io::Error {
+        Db::damaged(self, cause)
     }
 }
 
@@ -195,7 +215,7 @@ impl Newest {
 }
 
 /// Verifies a page, and appends its bytes to `stream`.
-fn read_page(db: &Db, number: u64, stream: &mut Vec<u8>) -> io::Result<()> {
+fn read_page(db: &impl Source, number: u64, stream: &mut Vec<u8>) -> io::Result<()> {
     let key = page_key(number);
     (1..READS_OF_A_PAGE).try_for_each(|_| db.get(&key).map(drop))?;
     match db.get(&key)?.as_deref().and_then(<[u8]>::split_first_chunk) {
@@ -234,6 +254,37 @@ fn take_number(stream: &mut &[u8]) -> Option<usize> {
     let last = stream.iter().take(4).position(|byte| byte & 0x80 == 0)?;
     let bytes = stream.split_off(..=last)?;
     Some(bytes.iter().rev().fold(0, |number, byte| number << 7 | usize::from(byte & 0x7F)))
+}
+
+#[cfg(feature = "fuzz")]
+pub(crate) mod fuzz {
+    use super::*;
+
+    /// The stream that holds these changes.
+    pub fn write_changes(changes: &[holdfast_machine::Change]) -> Vec<u8> {
+        let mut table = Table::default();
+        changes.iter().for_each(|change| table.add(&change.key, change.value.as_deref()));
+        table.unstaged
+    }
+
+    /// Gives each page its checksum, and reads the rows.
+    pub fn read_pages(checkpoint: &[u8], pages: &[&[u8]]) -> io::Result<Vec<Row>> {
+        let mut db = HashMap::from([(CHECKPOINT.to_vec(), sled::IVec::from(checkpoint))]);
+        for (key, bytes) in (0..).map(page_key).zip(pages) {
+            db.insert(key.to_vec(), [&checksum(&key, bytes), *bytes].concat().into());
+        }
+        Table::read(&db).map(|(_, _, rows)| rows)
+    }
+
+    impl Source for HashMap<Vec<u8>, sled::IVec> {
+        fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
+            Ok(HashMap::get(self, key).cloned())
+        }
+
+        fn damaged(&self, cause: impl Display) -> io::Error {
+            io::Error::other(cause.to_string())
+        }
+    }
 }
 
 #[cfg(test)]
@@ -290,6 +341,17 @@ mod tests {
         let mut longest = Vec::new();
         put_number(&mut longest, VALUE_BYTES_MAX + 1);
         assert_eq!(take_number(&mut longest.as_slice()), Some(VALUE_BYTES_MAX + 1));
+    }
+
+    #[test]
+    fn a_key_cannot_grow_beyond_its_limit() {
+        let (_temp, db) = made();
+        let mut table = Table::default();
+        for (bytes, is_read) in [(KEY_BYTES_MAX, true), (KEY_BYTES_MAX + 1, false)] {
+            table.add(&vec![7; bytes], Some(b""));
+            commit(&db, &mut table, 1);
+            assert_eq!(Table::read(&db).is_ok(), is_read);
+        }
     }
 
     /// sled may skip a damaged write, which leaves the key absent or with its earlier value.
