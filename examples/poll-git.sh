@@ -4,7 +4,7 @@
 # usage: holdfast changesource claim NAME --as MASTER --rejoin -- poll-git.sh [REPOSITORY [BRANCH]]
 set -eu
 object=commits/${HOLDFAST_CHANGESOURCE:?run this script under holdfast changesource claim}
-fence=$HOLDFAST_CHANGESOURCE:$HOLDFAST_FENCE
+fence=$HOLDFAST_CLAIM_FENCE
 repository=${1:-$HOLDFAST_CHANGESOURCE} branch=${2:-HEAD} child='' tip='' failures=0
 case $branch in HEAD | refs/*) ;; *) branch=refs/heads/$branch ;; esac # Git would prefer a tag of that name.
 
@@ -20,6 +20,7 @@ state() {
   done
   exit 3 # The nodes may have been replaced, and only a new start learns of that.
 }
+set_last() { if state set "$object" last "\"$1\"" --fence "$fence" >/dev/null; then last=$1; fi; }
 # A signal interrupts `wait`, but not a command in the foreground.
 interruptible() { "$@" & child=$! code=0; wait "$child" || code=$?; child=''; return "$code"; }
 # Without a terminal, neither Git nor ssh can ask for a password.
@@ -40,9 +41,10 @@ while :; do
     commits=$(git rev-list --reverse --topo-order --ignore-missing "$tip" ${last:+"^$last"})
     for commit in $commits; do
       # "No" means that an earlier attempt, or an earlier owner, has recorded this commit.
-      if state create "$object" "$commit" "$HOLDFAST_FENCE" --fence "$fence" >/dev/null; then echo "recorded $commit"; fi
+      state create "$object" "$commit" "$HOLDFAST_FENCE" --fence "$fence" >/dev/null || continue
+      echo "recorded $commit" && set_last "$commit"
     done
-    if [ "$tip" != "$last" ] && state set "$object" last "\"$tip\"" --fence "$fence" >/dev/null; then last=$tip; fi
+    [ "$tip" = "$last" ] || set_last "$tip"
   elif [ $((failures += 1)) -ge 10 ]; then
     echo "poll-git: ten fetches in a row have failed; giving up $HOLDFAST_CHANGESOURCE" >&2 && exit 1
   fi

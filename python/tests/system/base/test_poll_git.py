@@ -37,6 +37,7 @@ class Poller:
         self.install("sleep", "echo >>sleeps; exec /bin/sleep 0.02")
         claimed = json.loads(self.run("holdfast changesource claim repo --as a -o json"))
         self.environment["HOLDFAST_FENCE"] = str(claimed["fence"])
+        self.environment["HOLDFAST_CLAIM_FENCE"] = f"repo:{claimed['fence']}"
 
     def run(self, line: str) -> str:
         shell = ["sh", "-ec", line]
@@ -130,6 +131,13 @@ def test_a_new_owner_does_not_rewind_after_a_force_push(poller: Poller) -> None:
     poller.start()
     poller.wait_for(poller.run("git -C repo rev-parse HEAD"))
     assert poller.run("grep -c '^state set' calls") == "1"
+
+
+def test_progress_is_stored_before_the_tip_is_reached(poller: Poller) -> None:
+    first, second = poller.run(COMMIT), poller.run(COMMIT)
+    poller.install("holdfast", f'[ "$4" != {second} ] || exit 5; exec "{binary()}" "$@"')
+    assert poller.start().wait(HANG) == 5
+    poller.wait_for(first)
 
 
 def test_without_a_temporary_directory_it_writes_nothing(poller: Poller) -> None:
