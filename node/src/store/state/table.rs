@@ -258,7 +258,7 @@ fn take_number(stream: &mut &[u8]) -> Option<usize> {
 
 #[cfg(feature = "fuzz")]
 pub(crate) mod fuzz {
-    use super::*;
+    use crate::store::state::table::*;
 
     /// The stream that holds these changes.
     pub fn write_changes(changes: &[holdfast_machine::Change]) -> Vec<u8> {
