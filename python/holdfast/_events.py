@@ -45,7 +45,10 @@ class StoredObjectFilter:
 
 @dataclass(frozen=True)
 class VariableFilter:
-    """STM variables whose encoded keys start with these bytes; empty for all."""
+    """STM variables whose encoded keys start with these bytes; empty for all.
+
+    ``VariableFilter(holdfast.stm.encode_prefix("job"))`` matches ``"job1"``; ``b"job"`` does not.
+    """
 
     key_prefix: bytes = b""
 
@@ -145,7 +148,7 @@ class VariableChanged:
     """An STM variable was written or deleted."""
 
     key: bytes
-    """The encoded key."""
+    """The encoded key; ``holdfast.stm.decode_key`` returns the key itself."""
     version: int | None
     """The number of writes since it was created; None if it was deleted."""
 

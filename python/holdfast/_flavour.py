@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast import _named_lock, held_claim, lease, locks, watch
+from holdfast import _named_lock, follow, held_claim, lease, locks, watch
 from holdfast._blocks import Blocks, OwningBlocks
 from holdfast._engine import arguments, task
 from holdfast._engine.context import Context
@@ -301,6 +301,14 @@ class WatchFacade(Facade[watch.Watch]):
 
     def close(self) -> None:
         """Ends the watch. Pending calls for the next change raise ``CancelledError``."""
+        self._core.close()
+
+
+class FollowerFacade(Facade[follow.Follower]):
+    """The non-blocking methods of a follower."""
+
+    def close(self) -> None:
+        """Stops following. A pending call for the next batch raises ``CancelledError``."""
         self._core.close()
 
 

@@ -33,6 +33,7 @@ from holdfast._flavour import (
     ClaimFacade,
     ClientFacade,
     Facade,
+    FollowerFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -53,8 +54,9 @@ if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
 
     from holdfast._holding import Holding
-    from holdfast.changesources import Fence
+    from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
+    from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
     from holdfast.state import Created, Written
@@ -137,6 +139,27 @@ def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any,
     return call
 
 
+class Follower(FollowerFacade):
+    """An object's values, in batches; see ``holdfast.follow.Follower``."""
+
+    async def next(self) -> Batch:
+        """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
+        await asyncio.wrap_future(task.start(self._core.arrived()))
+        return self._core.take()
+
+    def __aiter__(self) -> Follower:
+        return self
+
+    async def __anext__(self) -> Batch:
+        return await self.next()
+
+    async def __aenter__(self) -> Follower:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
 class State(Facade[state.State]):
     """Object state; see ``holdfast.state.State``."""
 
@@ -154,6 +177,11 @@ class State(Facade[state.State]):
     list_state = awaitable(state.State.list_state)
     list_state_page = awaitable(state.State.list_state_page)
     import_rows = awaitable(state.State.import_rows)
+    follow = wrapping(state.State.follow, Follower)
+
+    def with_fence(self, fence: AnyFence) -> State:
+        """See ``holdfast.state.State.with_fence``."""
+        return State(self._core.with_fence(fence))
 
     async def atomic_create(self, object_id: int, name: str, create: Callable[[], Made]) -> Created:
         """See ``holdfast.state.State.atomic_create``; ``create`` may be a coroutine function."""
@@ -203,6 +231,7 @@ class ChangeSources(Facade[changesources.ChangeSources]):
     """Change sources and their owners; see ``holdfast.changesources.ChangeSources``."""
 
     find_id = awaitable(changesources.ChangeSources.find_id)
+    parse_fence = awaitable(changesources.ChangeSources.parse_fence)
     set_master = awaitable(changesources.ChangeSources.set_master)
     get = awaitable(changesources.ChangeSources.get)
     list_changesources = awaitable(changesources.ChangeSources.list_changesources)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Union
 from holdfast import _ledger
 from holdfast._engine import arguments
 from holdfast._wire import calls, changesources_pb2, common_pb2
-from holdfast.errors import AlreadyClaimed, Claimant, Header
+from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
 from holdfast.masters import malformed
 
 if TYPE_CHECKING:
@@ -61,6 +61,11 @@ class LockFence:
     token: int
     """The token of the grant; it rises with every grant of the lock."""
 
+    @classmethod
+    def parse(cls, text: str) -> LockFence:
+        """Parses ``NAME:TOKEN``, as in ``HOLDFAST_LOCK_FENCE``; raises ValueError otherwise."""
+        return cls(*_name_and_token(text))
+
     def to_wire(self) -> common_pb2.Fence:
         """The message that is sent with a write."""
         return common_pb2.Fence(lock=self.lock, token=self.token)
@@ -97,6 +102,19 @@ class ChangeSources:
         )
         found = await self._context.write(calls.FIND_CHANGE_SOURCE_ID, request)
         return found.changesource_id
+
+    async def parse_fence(self, text: str) -> Fence:
+        """Parses ``NAME:TOKEN``, as in ``HOLDFAST_CLAIM_FENCE``, and looks the name up.
+
+        Raises:
+            ValueError: the text has another form.
+            StaleFence: the change source does not exist.
+        """
+        name, token = _name_and_token(text)
+        for source in await self.list_changesources():
+            if source.name == name:
+                return Fence(source.id, token)
+        raise StaleFence("STALE_FENCE", f"change source {name} does not exist")
 
     async def set_master(self, changesource_id: int, master_id: int | None) -> int:
         """Gives a change source to a master, which needs no lease (Buildbot's own claim).
@@ -250,3 +268,11 @@ def _claimant(claimant: changesources_pb2.Claimant) -> Claimant:
 def _change_source(source: changesources_pb2.ChangeSource) -> ChangeSource:
     claimant = _claimant(source.claimant) if source.HasField("claimant") else None
     return ChangeSource(source.changesource_id, source.name, claimant, source.group or None)
+
+
+def _name_and_token(text: str) -> tuple[str, int]:
+    arguments.check("text", text, "str")
+    name, _, token = text.rpartition(":")
+    if not (name and token.isascii() and token.isdigit() and int(token) < 2**64):
+        raise ValueError(f"{text!r} is not a fence; write one as git-main:12")
+    return name, int(token)

@@ -14,6 +14,7 @@ from holdfast._flavour import (
     ClaimFacade,
     ClientFacade,
     Facade,
+    FollowerFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -33,8 +34,9 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
-    from holdfast.changesources import Fence
+    from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
+    from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
     from holdfast.state import Created, Written
@@ -72,6 +74,28 @@ def _holding(
     return method
 
 
+class Follower(FollowerFacade):
+    """An object's values, in batches; see ``holdfast.follow.Follower``. Iterate over it."""
+
+    def next(self) -> Batch:
+        """See ``holdfast.follow.Follower.next``. Interrupting the wait loses no batch."""
+        if not self._core.has_arrived:
+            waiting.run(self._core.arrived)
+        return self._core.take()
+
+    def __iter__(self) -> Follower:
+        return self
+
+    def __next__(self) -> Batch:
+        return self.next()
+
+    def __enter__(self) -> Follower:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
 class State(Facade[state.State]):
     """Object state; see ``holdfast.state.State``."""
 
@@ -89,6 +113,11 @@ class State(Facade[state.State]):
     list_state = blocking(state.State.list_state)
     list_state_page = blocking(state.State.list_state_page)
     import_rows = blocking(state.State.import_rows)
+    follow = wrapping(state.State.follow, Follower)
+
+    def with_fence(self, fence: AnyFence) -> State:
+        """See ``holdfast.state.State.with_fence``."""
+        return State(self._core.with_fence(fence))
 
     def atomic_create(self, object_id: int, name: str, create: Callable[[], bytes]) -> Created:
         """See ``holdfast.state.State.atomic_create``; ``create`` runs on this thread."""
@@ -139,6 +168,7 @@ class ChangeSources(Facade[changesources.ChangeSources]):
     """Change sources and their owners; see ``holdfast.changesources.ChangeSources``."""
 
     find_id = blocking(changesources.ChangeSources.find_id)
+    parse_fence = blocking(changesources.ChangeSources.parse_fence)
     set_master = blocking(changesources.ChangeSources.set_master)
     get = blocking(changesources.ChangeSources.get)
     list_changesources = blocking(changesources.ChangeSources.list_changesources)

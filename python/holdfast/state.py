@@ -17,6 +17,7 @@ from holdfast import exclusive, transfer
 from holdfast._engine import arguments, jitter, task
 from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.errors import BadRequest, NotApplied, NotFound
+from holdfast.follow import Follower
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Sequence
@@ -114,7 +115,7 @@ class Page(Generic[T]):
     more: bool
     """Whether more items follow."""
     revision: int
-    """The revision at which the page was read."""
+    """The revision at which the page was read. To miss nothing, watch from the first page's."""
 
 
 @arguments.explained
@@ -128,8 +129,27 @@ class State:
     look the ids up by name again.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, fence: AnyFence | None = None) -> None:
         self._context = context
+        self._fence = fence
+
+    def with_fence(self, fence: AnyFence) -> State:
+        """Returns a view whose writes of values are applied only while a claim or a lock is held.
+
+        After that they raise ``StaleFence``. The view raises ``BadRequest`` for an import, which
+        cannot be fenced, and for a call that names a different fence.
+        """
+        arguments.check("fence", fence, "AnyFence")
+        return State(self._context, fence)
+
+    def follow(self, object_id: int, after: str | None = None) -> Follower:
+        """Returns a follower of an object's values, which connects when it is first read.
+
+        Args:
+            object_id: the id of the object.
+            after: the cursor of the last batch that was handled. None or empty: from the start.
+        """
+        return Follower(self._context, object_id, after)
 
     async def get_object_id(self, name: str, class_name: str) -> int:
         """Returns the id of an object; creates the object if it does not exist.
@@ -226,7 +246,7 @@ class State:
             name=name,
             value=value,
             if_revision=if_revision,
-            fence=None if fence is None else fence.to_wire(),
+            fence=self._wire_fence(fence),
         )
         done = await self._context.write(calls.SET_STATE, request)
         has_other = not done.written and done.found
@@ -259,7 +279,7 @@ class State:
             object_id=object_id,
             name=name,
             value=value,
-            fence=None if fence is None else fence.to_wire(),
+            fence=self._wire_fence(fence),
             token=token,
         )
         done = await self._context.write(calls.CREATE_STATE, request)
@@ -317,7 +337,7 @@ class State:
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
         try:
             made = await create(tenure.creator)
-            created = await State(context).create_under(
+            created = await State(context, self._fence).create_under(
                 object_id, name, made, fence=None, token=tenure.creator.token
             )
         except BaseException:
@@ -347,7 +367,7 @@ class State:
             new = await change(value)
             if deadline.has_passed():
                 raise NotApplied(f"other writes kept changing {name!r}")
-            state = State(context.at_most(deadline.remaining()))
+            state = State(context.at_most(deadline.remaining()), self._fence)
             written = await state.set(object_id, name, new, if_revision=mod_revision)
             if written.written:
                 return written
@@ -404,7 +424,7 @@ class State:
             namespace=self._context.namespace,
             object_id=object_id,
             name=name,
-            fence=None if fence is None else fence.to_wire(),
+            fence=self._wire_fence(fence),
         )
         return (await self._context.write(calls.DELETE_STATE, request)).deleted
 
@@ -477,7 +497,15 @@ class State:
             NotFound: a value comes before its object.
             BadRequest: a limit is exceeded.
         """
+        if self._fence is not None:
+            raise BadRequest("BAD_REQUEST", "an import cannot be fenced")
         return await transfer.import_rows(self._context, rows)
+
+    def _wire_fence(self, given: AnyFence | None) -> common_pb2.Fence | None:
+        fence = self._fence if given is None else given
+        if self._fence not in (None, fence):
+            raise BadRequest("BAD_REQUEST", "a write has one fence, and this view has another")
+        return None if fence is None else fence.to_wire()
 
     async def _edit(
         self,
@@ -494,7 +522,7 @@ class State:
             name=name,
             add=add,
             append=append,
-            fence=None if fence is None else fence.to_wire(),
+            fence=self._wire_fence(fence),
         )
         return await self._context.write(calls.EDIT_STATE, request)
 

@@ -30,6 +30,7 @@ from holdfast._flavour import (
     ClaimFacade,
     ClientFacade,
     Facade,
+    FollowerFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -48,8 +49,9 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
-    from holdfast.changesources import Fence
+    from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
+    from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
     from holdfast.state import Created, Written
@@ -157,6 +159,15 @@ def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, 
     return call
 
 
+class Follower(FollowerFacade):
+    """An object's values, in batches; see ``holdfast.follow.Follower``."""
+
+    def next(self) -> Deferred[Batch]:
+        """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
+        arrived = deferred_of(task.start(self._core.arrived()))
+        return arrived.addCallback(lambda _: self._core.take())
+
+
 class State(Facade[state.State]):
     """Object state; see ``holdfast.state.State``."""
 
@@ -174,6 +185,11 @@ class State(Facade[state.State]):
     list_state = deferred(state.State.list_state)
     list_state_page = deferred(state.State.list_state_page)
     import_rows = deferred(state.State.import_rows)
+    follow = wrapping(state.State.follow, Follower)
+
+    def with_fence(self, fence: AnyFence) -> State:
+        """See ``holdfast.state.State.with_fence``."""
+        return State(self._core.with_fence(fence))
 
     def atomic_create(
         self, object_id: int, name: str, create: Callable[[], Made]
@@ -208,6 +224,7 @@ class ChangeSources(Facade[changesources.ChangeSources]):
     """Change sources and their owners; see ``holdfast.changesources.ChangeSources``."""
 
     find_id = deferred(changesources.ChangeSources.find_id)
+    parse_fence = deferred(changesources.ChangeSources.parse_fence)
     set_master = deferred(changesources.ChangeSources.set_master)
     get = deferred(changesources.ChangeSources.get)
     list_changesources = deferred(changesources.ChangeSources.list_changesources)

@@ -7,7 +7,8 @@ possible.
 Invariants:
 - The cursor advances only past changes that were returned, or past revisions that a node reports as
   having no matches. So no change is missed or repeated.
-- A node without enough history ends the watch only if no other answering node has that history.
+- A node without enough history ends the watch only if no other answering node has that history. A
+  node that cannot serve, such as one that is cut off, delays that end only briefly.
 - A cursor belongs to one cluster. If that cluster is replaced, the watch ends.
 """
 
@@ -21,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from holdfast._engine import answer, arguments, clock, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate
+from holdfast._engine.deadline import Deadline
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.stream import Stream
@@ -54,7 +56,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from holdfast._engine.context import Context
-    from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Endpoint
 
 __all__ = [
@@ -87,6 +88,8 @@ _PAUSE_FIRST = 0.02
 """Pause after all endpoints have failed, in seconds; doubles from round to round."""
 _PAUSE_MAX = 0.4
 """Longest pause between rounds, in seconds."""
+_REFUSED_ROUNDS_MAX = 7
+"""Rounds for which a refusal waits for nodes that cannot serve yet: about a second in all."""
 _ABOUT_NODE = frozenset({"COMPACTED", "TOO_MANY_WATCHES", "UNIMPLEMENTED"})
 """Refusals that are specific to one node. Another node may accept the watch."""
 
@@ -223,15 +226,20 @@ class Watch:
         if faults is not None:
             raise _unavailable({one: Attempt(one, None, faults[one]) for one in faults})
         attempts: dict[str, Attempt] = {}
-        pause = _PAUSE_FIRST
+        pause, refused_rounds = _PAUSE_FIRST, 0
         while True:
             refused: Answer | None = None
             others_may_answer = False
             denials = {}
-            for endpoint in self._in_order():
+            endpoints = self._in_order()
+            for nth, endpoint in enumerate(endpoints):
+                if self._is_closed:
+                    raise CancelledError
                 if pool.is_astray(self._context.cluster):
                     raise _replaced(f"cluster {self._context.cluster}", pool.cluster)
-                said = await self._try(endpoint, deadline)
+                # Silent nodes must leave time to report a refusal.
+                shares = 1 if refused is None else len(endpoints) - nth + 1
+                said = await self._try(endpoint, Deadline(deadline.remaining() / shares))
                 if said is None:
                     return
                 attempts[endpoint.address] = Attempt(endpoint.address, said.reason, said.message)
@@ -244,10 +252,13 @@ class Watch:
                 if deadline.has_passed():
                     raise _unavailable(attempts)
             answer.raise_if_all_denied(denials)
-            # Report a node's refusal only after all other nodes have been tried.
-            if refused is not None and not others_may_answer:
-                raise refused.error()
             pausing = pause * jitter.uniform(0.5, 1.0)
+            # Report a node's refusal only after all other nodes have been tried.
+            if refused is not None:
+                refused_rounds += 1
+                is_late = deadline.remaining() - pausing <= self._context.call_seconds / 2
+                if not others_may_answer or is_late or refused_rounds == _REFUSED_ROUNDS_MAX:
+                    raise refused.error()
             if deadline.remaining() <= pausing:
                 raise _unavailable(attempts)
             await task.sleep(pausing)

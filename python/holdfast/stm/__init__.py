@@ -45,7 +45,8 @@ from __future__ import annotations
 from .commit import Commit, Plan
 from .copies import Collection, Value, Writes
 from .errors import BusyRetry, ClusterReplaced, CommitUncertain, ConcurrentUpdate, NothingRead
-from .key import Key, Part, RawKey
+from .key import Key, Part, RawKey, encode_prefix
+from .key import decode as decode_key
 from .store import Store
 from .transaction import Isolation, Transaction
 from .value import Codec, CodecError, Content, Snapshot, Variable
@@ -72,4 +73,6 @@ __all__ = [
     "Value",
     "Variable",
     "Writes",
+    "decode_key",
+    "encode_prefix",
 ]

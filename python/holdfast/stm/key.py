@@ -90,7 +90,7 @@ def encode_prefix(part: Part) -> bytes:
 
     These are the strs that start with a str, the bytes that start with the same bytes, and the
     tuples that start with the same items. For None and numbers, it is only the key itself. Raises
-    as :func:`encode`.
+    TypeError or ValueError for an invalid key.
     """
     encoded = encode(part)
     return encoded[:-1] if isinstance(part, (str, bytes, tuple)) else encoded

@@ -13,7 +13,7 @@ from .value import from_wire
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from holdfast.changesources import LockFence
+    from holdfast.changesources import AnyFence
     from holdfast.client import Client
 
     from .value import Variable
@@ -30,8 +30,8 @@ class Reader:
     def __init__(self, client: Client, *, allow_pickle: bool) -> None:
         self.client = client
         self.allow_pickle = allow_pickle
-        self.fence: LockFence | None = None
-        """The lock that a writer of these variables must hold."""
+        self.fence: AnyFence | None = None
+        """The claim or lock that a writer of these variables must hold."""
 
     def get(
         self,

@@ -25,7 +25,7 @@ from .value import Snapshot, Variable
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from holdfast.changesources import LockFence
+    from holdfast.changesources import AnyFence
 
 T = TypeVar("T")
 
@@ -89,10 +89,11 @@ class Store:
         store._writes = writes
         return store
 
-    def with_fence(self, fence: LockFence) -> Store:
-        """Returns the same store for the holder of a lock.
+    def with_fence(self, fence: AnyFence) -> Store:
+        """Returns the same store for the holder of a claim or a lock.
 
-        Its commits raise StaleFence if the lock is no longer held when they are applied.
+        Its commits raise StaleFence if that is no longer held when they are applied. Commits under
+        a claim are refused while a node runs release 0.8.0 or older.
         """
         arguments.check("fence", fence, "AnyFence | None")
         store = copy.copy(self)

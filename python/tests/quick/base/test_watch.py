@@ -13,6 +13,7 @@ from holdfast import Client, Compacted, CreationLost, NotApplied, Unavailable
 from holdfast._engine import task
 from holdfast.instance import Instance
 from holdfast.lease import Loss
+from holdfast.stm import Store, decode_key, encode_prefix
 from holdfast.watch import (
     ChangeSourceChanged,
     ChangeSourceFilter,
@@ -22,6 +23,7 @@ from holdfast.watch import (
     StateDeleted,
     StateFilter,
     StatePut,
+    VariableFilter,
 )
 from tests.support.cluster import run_cluster, wait_until
 from tests.support.fork import in_child
@@ -69,6 +71,13 @@ def test_filters_and_where_to_begin(client, object_id):
         client.state.set(object_id, "key-0", b"again")
         client.changesources.find_id("repo")
         assert isinstance(next(watch).event, ChangeSourceChanged)
+
+
+def test_keys_of_variables_are_encoded_and_decoded(client):
+    with client.watch(VariableFilter(encode_prefix("job"))) as watch:
+        for key in ("other", "job1"):
+            Store(client).transact(lambda it, key=key: it.put(key, 1))
+        assert decode_key(next(watch).event.key) == "job1"
 
 
 # A stream that breaks or falls silent resumes on another node.

@@ -1,0 +1,198 @@
+"""Follows the values of one state object, through outages and lost history.
+
+A follower lists the values that are newer than its position, sorts them by revision, and then
+watches from the revision of that list. It lists again whenever the watch ends as compacted.
+
+Invariants:
+- Batches have rising revisions.
+- The pages of a list are read at different revisions. A value that is newer than the first page is
+  left to the watch, so no cursor passes a write that an earlier page has missed.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections import deque
+from concurrent.futures import CancelledError
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from holdfast._engine import arguments, task
+from holdfast._wire import calls, state_pb2
+from holdfast.errors import BadRequest, Compacted, OtherCluster, Unavailable
+from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
+
+if TYPE_CHECKING:
+    from holdfast._engine.context import Context
+
+log = logging.getLogger("holdfast")
+
+_PAUSE = 0.2
+"""Pause after a call that no node has answered, in seconds."""
+_CURSOR = re.compile(r"([^:]+):([^:]+:[^:]+):([0-9]{1,20})")
+"""A cursor is CLUSTER:NAMESPACE:OBJECT:REVISION, in every client library."""
+
+
+@dataclass(frozen=True)
+class Batch:
+    """The values that one revision has written."""
+
+    revision: int
+    values: dict[str, bytes | None]
+    """The values by key; None for a deleted key."""
+    cursor: str
+    """Store it after handling the batch, and pass it as ``after`` to resume."""
+
+
+@dataclass
+class _Scan:
+    """A list in progress."""
+
+    revision: int = 0
+    last_name: str = ""
+    keys: set[str] = field(default_factory=set)
+    batches: dict[int, dict[str, bytes | None]] = field(default_factory=dict)
+
+
+class Follower:
+    """An object's present values in the order of their revisions, and then each change.
+
+    If no node has the history of a gap, only the latest value of each key arrives. A delete in such
+    a gap arrives only if this follower has seen the key. The follower keeps those keys in memory,
+    and while it catches up from a list, all values that it has yet to deliver.
+    """
+
+    def __init__(self, context: Context, object_id: int, after: str | None) -> None:
+        arguments.check("object_id", object_id, "int")
+        arguments.check("after", after, "str | None")
+        self._context = context
+        self._object_id = object_id
+        self._subject = f"{quote(context.namespace or 'default', safe='')}:{object_id}"
+        self._after = (after or "").strip()
+        # Everything up to this revision is delivered or ready. None until the cursor is checked.
+        self._position: int | None = None
+        self._keys: set[str] = set()
+        self._ready: deque[Batch] = deque()
+        self._scan = None if self._after else _Scan()
+        self._watch: Watch | None = None
+        self._is_closed = False
+
+    async def next(self) -> Batch:
+        """Waits for the next batch, through any outage. Only one call at a time.
+
+        Raises:
+            OtherCluster: the cursor or this follower belongs to another cluster, as after a
+                restore. Start again without a cursor.
+            BadRequest: the cursor is not one of this object.
+            NotFound: the object does not exist, or was removed.
+        """
+        await self.arrived()
+        return self.take()
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether there is a batch to :meth:`take`."""
+        return bool(self._ready)
+
+    async def arrived(self) -> None:
+        """Waits until there is a batch to :meth:`take`; errors as :meth:`next`."""
+        has_warned = False
+        while not self._ready:
+            if self._is_closed:
+                self.close()  # A watch may have opened since.
+                raise CancelledError
+            try:
+                await self._step()
+            except Compacted:
+                self._watch, self._scan = None, _Scan()
+            except Unavailable as error:
+                if not has_warned:
+                    log.warning("cannot follow object %d; retrying: %s", self._object_id, error)
+                has_warned = True
+                await task.sleep(_PAUSE)
+
+    def take(self) -> Batch:
+        """Returns the next batch, which must already have arrived."""
+        return self._ready.popleft()
+
+    def close(self) -> None:
+        """Stops following. A pending call for the next batch raises ``CancelledError``."""
+        self._is_closed = True
+        if watch := self._watch:
+            watch.close()
+
+    async def _step(self) -> None:
+        if self._position is None:
+            header = (await self._page("", limit=1)).header
+            self._position = self._start(header.cluster_id, header.revision)
+            self._context = self._context.of(header.cluster_id)
+        elif self._scan is not None:
+            await self._list(self._scan, self._position)
+        elif self._watch is None:
+            filters = [StateFilter(self._object_id)]
+            self._watch = await Watch.open(self._context, filters, self._position + 1)
+        else:
+            await self._receive(self._watch)
+
+    def _start(self, cluster: str, newest: int) -> int:
+        """Checks the cursor, and returns its revision."""
+        if not self._after:
+            return 0
+        parts = _CURSOR.fullmatch(self._after)
+        if parts and parts[1] != cluster:
+            message = f"the cursor is of cluster {parts[1]}, not {cluster}; start again without it"
+            raise OtherCluster("OTHER_CLUSTER", message, {"meant": parts[1], "present": cluster})
+        if not parts or parts[2] != self._subject or int(parts[3]) > newest:
+            raise BadRequest("BAD_CURSOR", f"{self._after!r} is not a cursor of this object")
+        return int(parts[3])
+
+    async def _page(self, after: str, limit: int = 0) -> state_pb2.ListStateResponse:
+        request = state_pb2.ListStateRequest(
+            namespace=self._context.namespace,
+            object_id=self._object_id,
+            after_name=after,
+            limit=limit,
+        )
+        return await self._context.read(calls.LIST_STATE, request)
+
+    async def _list(self, scan: _Scan, position: int) -> None:
+        """Reads one page. After the last one, makes the batches ready."""
+        page = await self._page(scan.last_name)
+        scan.revision = scan.revision or page.header.revision
+        for item in page.items:
+            scan.last_name = name = item.name
+            scan.keys.add(name)
+            if position < item.mod_revision <= scan.revision:
+                scan.batches.setdefault(item.mod_revision, {})[name] = item.value
+        if page.more:
+            return
+        # Deletes go first, because a consumer that resumes halfway cannot find them again.
+        first = min(scan.batches, default=scan.revision)
+        scan.batches.setdefault(first, {}).update(dict.fromkeys(sorted(self._keys - scan.keys)))
+        for revision in sorted(scan.batches):
+            self._add(revision, scan.batches[revision])
+        self._position, self._keys, self._scan = scan.revision, scan.keys, None
+
+    async def _receive(self, watch: Watch) -> None:
+        """Takes one response, which has only whole revisions."""
+        await watch.arrived()
+        batches: dict[int, dict[str, bytes | None]] = {}
+        while watch.has_arrived:
+            change = watch.take()
+            event, values = change.event, batches.setdefault(change.revision, {})
+            if isinstance(event, StatePut):
+                values[event.name] = event.value
+                self._keys.add(event.name)
+            elif isinstance(event, StateDeleted):
+                values[event.name] = None
+                self._keys.discard(event.name)
+        for revision, values in batches.items():
+            self._add(revision, values)
+        self._position = watch.revision
+
+    def _add(self, revision: int, values: dict[str, bytes | None]) -> None:
+        if values:
+            cursor = f"{self._context.cluster}:{self._subject}:{revision}"
+            self._ready.append(Batch(revision, values, cursor))

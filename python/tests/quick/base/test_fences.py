@@ -1,0 +1,114 @@
+"""Every write passes under each kind of fence, and changes nothing under a stale one."""
+
+# guarantee: fenced-writes
+
+from __future__ import annotations
+
+import pytest
+
+from holdfast import BadRequest, StaleFence, aio, twisted
+from holdfast.changesources import LockFence
+from holdfast.client import State
+from holdfast.stm import Plan, Store
+from tests.support.scale import NEVER
+
+
+def changed(copy):
+    copy.set(2)
+    return copy
+
+
+def commit_collection(store, key):
+    copies = store.using(key)
+    changed(copies[key])
+    copies.commit()
+
+
+# Each write gets a key that has the value 1.
+VALUES = {
+    "set": lambda state, o, key: state.set(o, key, b"2"),
+    "set if": lambda state, o, key: state.set(o, key + "+", b"2", if_revision=0),
+    "create": lambda state, o, key: state.create(o, key + "+", b"2"),
+    "atomic_create": lambda state, o, key: state.atomic_create(o, key + "+", lambda: b"2"),
+    "create_exclusive": lambda state, o, key: state.create_exclusive(o, key + "+", lambda _: b"2"),
+    "update": lambda state, o, key: state.update(o, key, lambda _: b"2"),
+    "add": lambda state, o, key: state.add(o, key),
+    "append": lambda state, o, key: state.append(o, key, b"2"),
+    "delete": lambda state, o, key: state.delete(o, key),
+}
+VARIABLES = {
+    "usevar": lambda store, key: changed(store.usevar(key)).commit(),
+    "using": commit_collection,
+    "set": lambda store, key: store.set(key, changed(Store(store.client).usevar(key))),
+    "set_values": lambda store, key: store.set_values({key: changed(store.usevar(key))}),
+    "delete": lambda store, key: store.delete(key),
+    "prepare": lambda store, key: store.prepare(Plan().delete(key)).commit(),
+    "transact": lambda store, key: store.transact(lambda it: it.put(key, 2)),
+}
+EXEMPT = """get_object_id find_object_id get get_many list_objects list_objects_page list_state
+    list_state_page follow export import_rows with_fence with_budget with_writes dump read snapshot
+    versions keys listing"""
+
+
+@pytest.mark.parametrize("kind", [State, aio.State, twisted.State, Store])
+def test_every_method_is_listed_or_exempt(kind):
+    methods = {name for name in dir(kind) if not name.startswith("_")}
+    assert methods <= {*(VARIABLES if kind is Store else VALUES), *EXEMPT.split()}
+
+
+@pytest.fixture(params=["claim", "lock"])
+def fences(request, client):
+    """A stale fence and a live one, of the same name."""
+    if request.param == "lock":
+        with client.locks.hold("a:b", ttl=NEVER) as held:
+            stale = held.fence
+        with client.locks.hold("a:b", ttl=NEVER) as held:
+            yield stale, LockFence.parse(f"a:b:{held.fence.token}")
+        return
+    sources, master = client.changesources, client.masters.find_id("one")
+    tokens = [sources.set_master(sources.find_id("a:b"), it) for it in (master, None, master)]
+    yield [sources.parse_fence(f"a:b:{token}") for token in tokens[::2]]
+
+
+@pytest.mark.parametrize("write", VALUES)
+def test_a_write_of_a_value(client, object_id, fences, write):
+    client.state.set(object_id, "key", b"1")
+    before = client.state.list_state(object_id)
+    stale, live = map(client.state.with_fence, fences)
+    with pytest.raises(StaleFence):
+        VALUES[write](stale, object_id, "key")
+    assert client.state.list_state(object_id) == before
+    VALUES[write](live, object_id, "key")
+    assert client.state.list_state(object_id) != before
+
+
+@pytest.mark.parametrize("write", VARIABLES)
+def test_a_write_of_a_variable(client, fences, write):
+    store = Store(client)
+    store.transact(lambda it: it.put("key", 1))
+    stale, live = map(store.with_fence, fences)
+    with pytest.raises(StaleFence):
+        VARIABLES[write](stale, "key")
+    assert store.usevar("key").version == 1
+    VARIABLES[write](live, "key")
+    assert store.usevar("key").value != 1
+
+
+def test_a_view_never_drops_its_fence(client, object_id, fences):
+    stale, live = fences
+    with pytest.raises(BadRequest, match="another"):
+        client.state.with_fence(stale).set(object_id, "key", b"1", fence=live)
+    with pytest.raises(BadRequest, match="import"):
+        client.state.with_fence(live).import_rows([])
+    with pytest.raises(TypeError):
+        client.state.with_fence(None)
+    assert client.state.with_fence(live).set(object_id, "key", b"1", fence=live).written
+
+
+def test_parsing_guesses_nothing(client):
+    for text in ["", "12", ":12", "a:", "a:-1", f"a:{2**64}"]:
+        with pytest.raises(ValueError, match="not a fence"):
+            LockFence.parse(text)
+    with pytest.raises(StaleFence):
+        client.changesources.parse_fence("unknown:1")
+    assert client.changesources.list_changesources() == []
