@@ -19,6 +19,9 @@
 //! - Pages are numbered from 0 without a gap, and each checkpoint counts them in the batch that adds its own. So a lost
 //!   or damaged page fails the whole read, and never uncovers an older value.
 
+#[cfg(feature = "fuzz")]
+pub(crate) mod fuzz;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt::Display;
@@ -254,37 +257,6 @@ fn take_number(stream: &mut &[u8]) -> Option<usize> {
     let last = stream.iter().take(4).position(|byte| byte & 0x80 == 0)?;
     let bytes = stream.split_off(..=last)?;
     Some(bytes.iter().rev().fold(0, |number, byte| number << 7 | usize::from(byte & 0x7F)))
-}
-
-#[cfg(feature = "fuzz")]
-pub(crate) mod fuzz {
-    use crate::store::state::table::*;
-
-    /// The stream that holds these changes.
-    pub fn write_changes(changes: &[holdfast_machine::Change]) -> Vec<u8> {
-        let mut table = Table::default();
-        changes.iter().for_each(|change| table.add(&change.key, change.value.as_deref()));
-        table.unstaged
-    }
-
-    /// Gives each page its checksum, and reads the rows.
-    pub fn read_pages(checkpoint: &[u8], pages: &[&[u8]]) -> io::Result<Vec<Row>> {
-        let mut db = HashMap::from([(CHECKPOINT.to_vec(), sled::IVec::from(checkpoint))]);
-        for (key, bytes) in (0..).map(page_key).zip(pages) {
-            db.insert(key.to_vec(), [&checksum(&key, bytes), *bytes].concat().into());
-        }
-        Table::read(&db).map(|(_, _, rows)| rows)
-    }
-
-    impl Source for HashMap<Vec<u8>, sled::IVec> {
-        fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
-            Ok(HashMap::get(self, key).cloned())
-        }
-
-        fn damaged(&self, cause: impl Display) -> io::Error {
-            io::Error::other(cause.to_string())
-        }
-    }
 }
 
 #[cfg(test)]
