@@ -229,6 +229,7 @@ impl Holder<'_> {
             check: self.args.check(),
             timing: self.args.timing(),
             output: self.output,
+            is_quiet: self.args.quiet,
         };
         job.run(owned, signals).await
     }

@@ -145,7 +145,7 @@ impl Watched<'_> {
         }
         let killed = children::exit_code(Signal::KILL.as_raw());
         let code = self.ending.exit.map_or(killed, |(code, _)| code);
-        summary.has_forked &= !self.ending.is_asked();
+        summary.has_forked &= !self.ending.is_asked() && code <= children::exit_code(0);
         Ok(Summary { code: (!self.ending.is_lost).then_some(code), ..summary })
     }
 

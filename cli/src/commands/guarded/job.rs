@@ -74,6 +74,7 @@ pub(crate) struct Job<'a> {
     pub(crate) check: Option<Check>,
     pub(crate) timing: Timing,
     pub(crate) output: Output,
+    pub(crate) is_quiet: bool,
 }
 
 /// A stop that the holder has ordered while it still has the grant.
@@ -199,14 +200,14 @@ impl Job<'_> {
                     None => break None,
                 },
                 Some(failure) = &mut overdue, if is_checking && stop.reason.is_none() => {
-                    stop.order(&mut guard, now() + CHECK_NOTICE, || failure);
+                    self.order(stop, &mut guard, now() + CHECK_NOTICE, failure);
                 }
                 () = sleep(TICK) => {}
             }
             if let Some(deadline) = held.moves().and_then(MoveListener::deadline) {
                 let deadline = deadline.since_boot();
                 let margin = (deadline.saturating_sub(now()) / NOTICE_PART).min(MOVE_MARGIN_MAX);
-                stop.order(&mut guard, deadline - margin, || self.moved());
+                self.order(stop, &mut guard, deadline - margin, self.moved());
             }
             // The last deadline that we sent to the guard tells us whether the guard is already stopping the command.
             is_ending |= Phase::at(now(), until, notice) != Phase::Run;
@@ -285,14 +286,15 @@ impl Job<'_> {
         Failure::new(Code::LeaseLost, format!("{} was moved to another master", self.subject))
             .help("the command was stopped; with --rejoin, a master stands by again")
     }
-}
 
-impl Stop {
     /// Has the guard stop the command, and kill it at `at` or at the time of an earlier order.
-    fn order(&mut self, guard: &mut Guard, at: Duration, reason: impl FnOnce() -> Failure) {
-        self.reason.get_or_insert_with(reason);
-        if self.kill_at.is_none_or(|ordered| at < ordered) && guard.socket.tell(&News::Stop(at)) {
-            self.kill_at = Some(at);
+    fn order(&self, stop: &mut Stop, guard: &mut Guard, at: Duration, reason: Failure) {
+        if stop.reason.is_none() && !self.is_quiet {
+            self.output.note(&format!("stopping the command: {}", reason.what));
+        }
+        stop.reason.get_or_insert(reason);
+        if stop.kill_at.is_none_or(|ordered| at < ordered) && guard.socket.tell(&News::Stop(at)) {
+            stop.kill_at = Some(at);
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Summary {
     /// Whether the guard has sent SIGTERM to all of the command's processes.
     pub(super) has_terminated: bool,
     pub(super) has_killed: bool,
-    /// Whether the command ended unasked, and left processes behind.
+    /// Whether the command exited by itself, and left processes behind.
     pub(super) has_forked: bool,
     /// The processes that had to end, but that the guard may not signal.
     pub(super) survivors: Vec<i32>,

@@ -193,6 +193,7 @@ impl Holder<'_> {
             check: None,
             timing: self.args.timing(),
             output: self.output,
+            is_quiet: self.args.quiet,
         }
     }
 
