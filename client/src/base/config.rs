@@ -20,10 +20,11 @@ pub struct ClientConfig {
     /// Time-out of a call, including retries, elections and queueing. For writes, the time-out is limited to half of
     /// `session_idle`, so that the session cannot expire during the write.
     pub call_timeout: Duration,
-    /// Time-out of one attempt to connect to one node.
+    /// Time-out of one attempt to connect to one node. The attempt first waits up to this long for the lookup of a host
+    /// name. A slower lookup goes on, and serves a later attempt.
     pub connect_timeout: Duration,
     /// How long the client waits for one node before it also sends the call to another node. The wait is at most a
-    /// quarter of the call's time-out, and grows with each attempt.
+    /// quarter of the call's time-out, and grows with each attempt. It restarts while a large request or answer moves.
     ///
     /// At the default of 1 s, the client may wait less: a small call makes its second attempt after three times the
     /// measured latency, but no sooner than 350 ms. With any other value, the wait does not adapt to latency.

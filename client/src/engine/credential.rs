@@ -1,18 +1,10 @@
-//! A client's credential, and the connections that use it.
-//!
-//! Invariant: the client sends its token only over TLS, after verifying the node with the same credential file's CA.
+//! A client's credential.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_proto::secrets::CredentialFile;
-use holdfast_proto::tls;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tonic::transport::Endpoint;
-
-use super::channel::{Bearer, Channel};
 
 /// A credential file, which gives access to a secured cluster. `holdfast clients add` writes one.
 ///
@@ -57,20 +49,12 @@ impl Credential {
         &self.first
     }
 
-    /// Opens one connection. The channel never reconnects by itself, so each connection rereads the credential file.
-    pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
+    /// Reads the file again, for a new connection.
+    pub(super) fn reread(&self) -> io::Result<CredentialFile> {
         // Use the content from the first read if the file is missing or is a pipe. A pipe can be read only once.
-        let file = match self.path.is_file() {
-            true => CredentialFile::read(&self.path)?,
-            false => self.file().clone(),
-        };
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let mut once = Some(TokioIo::new(tls::connect(stream, tls::trusting(&file.ca)?).await?));
-        let connector = tower::service_fn(move |_| {
-            std::future::ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
-        });
-        let channel = target.connect_with_connector(connector).await.map_err(io::Error::other)?;
-        Ok(Channel::new(channel, Bearer(Some(file.token.bearer()))))
+        match self.path.is_file() {
+            true => CredentialFile::read(&self.path),
+            false => Ok(self.file().clone()),
+        }
     }
 }

@@ -11,16 +11,18 @@ use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use holdfast_proto::names;
 use holdfast_proto::tls::Untrusted;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::answer::{Answer, deepest_cause, spoils_connection};
-use super::channel::{Bearer, Channel};
+use super::channel::{self, Channel};
 use super::cluster_id::ClusterId;
 use super::credential::Credential;
 use super::pipeline::Pipeline;
+use super::socket::Moved;
 use crate::base::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
 /// How long an endpoint is avoided after its first failure. The time doubles with each further failure.
@@ -55,6 +57,7 @@ pub(crate) struct Endpoint {
     credential: Option<Credential>,
     /// The connection settings, or the reason why connecting is impossible.
     target: Result<tonic::transport::Endpoint, String>,
+    pub(super) moved: Arc<Mutex<Moved>>,
     // A std lock, held briefly and never across an await.
     state: Mutex<State>,
 }
@@ -102,6 +105,7 @@ impl Endpoint {
             is_learned,
             credential,
             connect_timeout: config.connect_timeout,
+            moved: Arc::default(),
             state: Mutex::default(),
         }
     }
@@ -117,6 +121,11 @@ impl Endpoint {
     /// Returns the configuration error, such as an invalid address, if one keeps this endpoint from ever connecting.
     pub(crate) fn fault(&self) -> Option<&str> {
         self.target.as_ref().err().map(String::as_str)
+    }
+
+    /// Whether the first lookup of the endpoint's host name has yet to end.
+    pub(super) fn is_new_name(&self) -> bool {
+        self.target.is_ok() && names::is_new(&self.address)
     }
 
     pub(crate) fn is_connected(&self) -> bool {
@@ -166,22 +175,11 @@ impl Endpoint {
     }
 
     fn connect(&self, generation: u64) -> Connecting {
-        let (address, target) = (self.address.clone(), self.target.clone());
+        let (target, moved) = (self.target.clone(), self.moved.clone());
         let (credential, timeout) = (self.credential.clone(), self.connect_timeout);
-        let channel = async move {
-            let target = target.map_err(io::Error::other)?;
-            match credential {
-                Some(credential) => credential.connect(&address, &target).await,
-                None => Ok(Channel::new(
-                    target.connect().await.map_err(io::Error::other)?,
-                    Bearer::default(),
-                )),
-            }
-        };
         let connection = async move {
-            // The channel's own time-out covers only the TCP connection, and not the preceding name resolution.
-            let late = |_| io::Error::other(format!("no connection within {timeout:?}"));
-            let channel = tokio::time::timeout(timeout, channel).await.map_err(late)??;
+            let target = target.map_err(io::Error::other)?;
+            let channel = channel::open(target, credential, timeout, moved).await?;
             Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
         };
         // In a task, because a caller on another runtime would panic on the timer of a runtime that has ended.
@@ -295,8 +293,6 @@ fn target(address: &str, config: &ClientConfig) -> Result<tonic::transport::Endp
         .filter(|target| target.uri().port().is_some())
         .ok_or_else(|| format!("{address:?} is not of the form host:port"))?;
     Ok(target
-        .connect_timeout(config.connect_timeout)
-        .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(config.keepalive_interval.min(CALL_TIMEOUT_MAX))

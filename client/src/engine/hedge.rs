@@ -5,7 +5,9 @@
 //! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - `attempt_timeout` sets the latest time for each attempt. With a non-default value, measured latency is ignored.
+//! - While a large request or answer moves, no attempt is added, because it would compete for the same link. A small
+//!   write, such as a renewal, never waits for that.
+//! - Otherwise `attempt_timeout` sets the latest time for each attempt. A non-default value ignores measured latency.
 //! - A low measured latency shortens only the delay before the second attempt, which is then called an *early* attempt.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
@@ -121,6 +123,10 @@ impl<'a> Hedge<'a> {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");
         let (_, sent) = self.in_flight.remove(position);
+        if self.busy_until(&self.in_flight[position..]).is_some() {
+            // A newer attempt has taken over, so this one needs no replacement.
+            self.attempts = self.in_flight.len();
+        }
         // Measure only the oldest attempt. If a newer attempt finishes first, its latency may include an election.
         if let (0, Some(class), Some(term)) = (position, self.class, term) {
             let left = endpoint.connecting().map_or(sent, |connecting| connecting.end.max(sent));
@@ -131,12 +137,13 @@ impl<'a> Hedge<'a> {
     /// When to call [`Hedge::wake`], or `None` if no further parallel attempt is due.
     pub(crate) fn due(&self) -> Option<Instant> {
         let (endpoint, sent) = self.in_flight.last().filter(|_| self.attempts < ATTEMPTS_MAX)?;
-        let latest = self.since + self.wait;
+        let busy_until = self.busy_until(&self.in_flight).unwrap_or(*sent);
+        let latest = self.since.max(busy_until) + self.wait;
         let may_be_early = self.attempts == 1 && self.attempt_timeout == ATTEMPT_TIMEOUT;
         let Some(class) = self.class.filter(|_| may_be_early) else { return Some(latest) };
         let connecting = endpoint.connecting().unwrap_or(*sent..*sent);
         let latency = self.latencies.peak(class).unwrap_or(connecting.end - connecting.start);
-        Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
+        Some(latest.min(connecting.end.max(busy_until) + (latency * MARGIN).max(EARLY_MIN)))
     }
 
     /// Allows another attempt if it is still due. A new connection, or a latency measured by another call, may have
@@ -151,6 +158,21 @@ impl<'a> Hedge<'a> {
         self.attempts += 1;
         self.wait = self.wait * 3 / 2;
         self.since = now;
+    }
+
+    /// Until when transfers explain the silence of these attempts. The calls of one connection are not told apart.
+    fn busy_until(&self, attempts: &[(Arc<Endpoint>, Instant)]) -> Option<Instant> {
+        let of_attempt = |(endpoint, began): &(Arc<Endpoint>, Instant)| {
+            let moved = *locked(&endpoint.moved);
+            let until = match self.class {
+                Some(Class::Write) => None,
+                Some(Class::Read) => moved.received,
+                // The request gets as long again to leave the path's buffers, and to reach the other nodes.
+                None => moved.received.max(moved.sent.map(|at| at + at.duration_since(*began))),
+            };
+            until.filter(|until| until > began)
+        };
+        attempts.iter().filter_map(of_attempt).max()
     }
 }
 
@@ -269,6 +291,32 @@ mod tests {
             hedge.sent_to(&endpoint(), now);
             assert_eq!(hedge.due(), Some(now + ms(wait)));
         }
+    }
+
+    #[test]
+    fn a_transfer_delays_the_next_attempt_of_all_but_small_writes() {
+        let (latencies, now) = (Latencies::default(), Instant::now());
+        for (class, wait) in [(Some(Class::Write), 350), (Some(Class::Read), 3350), (None, 5000)] {
+            let (mut hedge, node) =
+                (Hedge::new(&latencies, class, ms(1000), ms(30_000)), endpoint());
+            hedge.sent_to(&node, now);
+            locked(&node.moved).sent = Some(now + ms(2000));
+            locked(&node.moved).received = Some(now + ms(3000));
+            assert_eq!(hedge.due(), Some(now + ms(wait)));
+        }
+    }
+
+    #[test]
+    fn a_lost_attempt_is_not_replaced_while_a_newer_one_moves() {
+        let (latencies, now) = (Latencies::default(), Instant::now());
+        let (frozen, sound) = (endpoint(), endpoint());
+        let mut hedge = Hedge::new(&latencies, None, ATTEMPT_TIMEOUT, ms(30_000));
+        hedge.sent_to(&frozen, now);
+        hedge.wake(now + ms(1000));
+        hedge.sent_to(&sound, now + ms(1000));
+        locked(&sound.moved).sent = Some(now + ms(3000));
+        hedge.land(&frozen, None, now + ms(3000));
+        assert!(!hedge.may_send_another());
     }
 
     #[test]

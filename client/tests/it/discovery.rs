@@ -4,7 +4,7 @@
 use holdfast_client::{Client, Error, WatchOptions};
 use holdfast_proto::v1::watch_event::Event;
 
-use crate::fake::{Action, Node, await_known, client, in_time, until};
+use crate::fake::{Action, Node, await_known, client, hedging_client, in_time, until};
 
 async fn start() -> [Node; 4] {
     tokio::join!(Node::start(1), Node::start(2), Node::start(3), Node::start(4)).into()
@@ -98,4 +98,14 @@ fn discovery_moves_to_a_new_runtime_and_ends_with_its_client()
         until(async || metrics.num_alive_tasks() == 0).await;
         Ok(())
     })
+}
+
+#[tokio::test]
+async fn first_write_gets_around_its_only_endpoint() -> Result<(), Error> {
+    let [leader, cut_off, ..] = &start().await;
+    form(&[leader, cut_off], 1);
+    cut_off.script(|seen| if seen.call == "list_members" { Action::Grant } else { Action::Hang });
+    in_time(hedging_client(&[cut_off]).state().set(1, "key", "1")).await?;
+    assert_eq!(leader.seen("set_state").len(), 1);
+    Ok(())
 }

@@ -15,6 +15,7 @@ mod pipeline;
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "the same")]
 mod scale;
 mod sessions;
+mod slow_links;
 mod uploads;
 mod vectors;
 mod waits;
