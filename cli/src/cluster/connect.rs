@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members};
+use holdfast_proto::names;
 
 use super::args::CallArgs;
 use super::probe::Probe;
@@ -101,6 +102,10 @@ impl Connection {
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {
+            return failure;
+        }
+        // A probe would wait for the lookup that has already outlasted the call.
+        if failure.code == Code::Unreachable && self.endpoints.iter().any(|at| names::is_new(at)) {
             return failure;
         }
         let assessment = status::look(&Probe::new(&self.endpoints)).await;

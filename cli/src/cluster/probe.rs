@@ -5,6 +5,9 @@
 //!
 //! A probe's timeouts adapt to two latencies: how long the first answer took, and the longest round trip that the nodes
 //! report. Three times each latency is added to every timeout. On a low-latency network nothing is added.
+//!
+//! The timeouts start again after a slow name lookup. But once a node has answered without one, the probe gives lookups
+//! no extra time, because the other members' names may belong to another network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -12,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_client::health::ClusterHealth;
 use holdfast_client::{Client, ClientConfig, Code, Error};
+use holdfast_proto::names;
 use tokio::task::JoinSet;
 
 use super::credential;
@@ -25,6 +29,8 @@ pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
 /// How long a node may take to answer while the latency to it is unknown. Allows six round trips of 300 ms for name
 /// lookup, a tunnel, TCP, TLS and the call.
 const FAR_WITHIN: Duration = Duration::from_secs(2);
+/// A lookup that takes longer than this would leave too little of [`NODE_WITHIN`].
+const SLOW_LOOKUP: Duration = Duration::from_millis(300);
 /// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Latency up to this value is covered by the base timeouts. Only higher latency extends the timeouts.
@@ -66,11 +72,14 @@ pub(crate) struct Answers {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Question {
+    /// The first lookup of the node's name.
+    Address,
     Status,
     Health,
 }
 
 enum Reply {
+    Address,
     Status(Box<Seen>),
     Health(Option<ClusterHealth>),
 }
@@ -143,32 +152,50 @@ impl Probe {
         within: Duration,
         mut is_settled: impl FnMut(&Answers, bool) -> bool,
     ) -> Answers {
-        let began = Instant::now();
+        let (mut began, mut has_slow_lookups) = (Instant::now(), false);
         let (mut answers, mut asking) = (Answers::default(), JoinSet::new());
         // `open` holds the questions that still await their first reply.
         let (mut asked, mut open) = (BTreeSet::new(), BTreeSet::new());
         let mut new: Vec<_> =
-            self.endpoints.iter().map(|e| (Question::Status, e.clone())).collect();
+            self.endpoints.iter().map(|e| (Question::Address, e.clone())).collect();
         loop {
             for question in new.drain(..).filter(|question| asked.insert(question.clone())) {
                 open.insert(question.clone());
                 asking.spawn(self.clone().ask_at(Instant::now(), question));
             }
-            let wait = wait(&answers, &open, within, self.distance());
+            let awaits_lookup = (has_slow_lookups || !answers.seen.values().any(Result::is_ok))
+                && open.iter().any(|(question, _)| *question == Question::Address);
+            let wait = match awaits_lookup {
+                true => WAIT_MAX,
+                false => wait(&answers, &open, within, self.distance()),
+            };
             let next = tokio::time::timeout_at((began + wait).into(), asking.join_next()).await;
             let Ok(Some(Ok((question, asked_at, reply)))) = next else {
-                for (_, endpoint) in open {
-                    let silence = || Err(format!("no answer within {}", measured(wait)));
+                for (question, endpoint) in open {
+                    let step = if question == Question::Address {
+                        "cannot look up its name: "
+                    } else {
+                        ""
+                    };
+                    let silence = || Err(format!("{step}no answer within {}", measured(wait)));
                     answers.seen.entry(endpoint).or_insert_with(silence);
                 }
                 return answers;
             };
             let endpoint = question.1.clone();
+            open.remove(&question);
             match reply {
+                Reply::Address => {
+                    if asked_at.elapsed() > SLOW_LOOKUP {
+                        (began, has_slow_lookups) = (Instant::now(), true);
+                    }
+                    new.push((Question::Status, endpoint));
+                    continue;
+                }
                 Reply::Status(seen) => {
                     if let Ok(status) = &*seen {
                         let members = status.members.iter();
-                        new.extend(members.map(|m| (Question::Status, m.client_endpoint.clone())));
+                        new.extend(members.map(|m| (Question::Address, m.client_endpoint.clone())));
                         new.extend(wants_health.then(|| (Question::Health, endpoint.clone())));
                     }
                     answers.seen.insert(endpoint, *seen);
@@ -176,7 +203,6 @@ impl Probe {
                 Reply::Health(Some(health)) => drop(answers.health.insert(endpoint, health)),
                 Reply::Health(None) => drop(answers.health.remove(&endpoint)),
             }
-            open.remove(&question);
             if is_settled(&answers, open.is_empty() && new.iter().all(|q| asked.contains(q))) {
                 return answers;
             }
@@ -194,6 +220,10 @@ impl Probe {
         let began = Instant::now();
         let cluster = self.client(std::slice::from_ref(&endpoint)).with_timeout(WAIT_MAX).cluster();
         let reply = match question {
+            Question::Address => {
+                names::await_first(&endpoint).await;
+                Reply::Address
+            }
             Question::Status => {
                 Reply::Status(Box::new(self.take_in(cluster.status(&endpoint).await, began)))
             }

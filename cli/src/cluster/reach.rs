@@ -8,6 +8,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use holdfast_proto::names;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -44,13 +45,17 @@ async fn check_with(endpoints: &[String], attempt_timeout: Duration) -> Outcome<
 
 /// Returns true if each endpoint either refuses connections or has a host name that does not resolve.
 async fn is_refused(endpoints: &[String]) -> bool {
-    let mut tries: JoinSet<_> = endpoints.iter().cloned().map(TcpStream::connect).collect();
+    let mut tries: JoinSet<_> = endpoints.iter().cloned().map(connect).collect();
     while let Some(tried) = tries.join_next().await {
         if !matches!(&tried, Ok(Err(error)) if is_refusal(error)) {
             return false;
         }
     }
     true
+}
+
+async fn connect(endpoint: String) -> io::Result<TcpStream> {
+    TcpStream::connect(&*names::look_up_for_client(&endpoint).await?).await
 }
 
 fn is_refusal(error: &io::Error) -> bool {

@@ -27,22 +27,11 @@ pub(crate) use signals::FOR_COMMAND;
 pub(super) use signals::{Caught, Signals};
 pub(super) use wait::{LEAVE_MAX, Wait, parse_wait};
 
-use std::time::Duration;
-
 use rustix::process::Signal;
-use tokio::runtime::Builder;
 
 use crate::cluster::{Connection, connect};
 use crate::output::{Code, Exit, Outcome, Output, stderr};
 use crate::system::children;
-
-/// The runtime of a holder. It keeps its threads for name lookups, because the command may use up the limit on
-/// processes, and tokio panics if it has no such thread and cannot start one.
-pub(crate) fn runtime() -> Builder {
-    let mut runtime = Builder::new_current_thread();
-    runtime.thread_keep_alive(Duration::MAX);
-    runtime
-}
 
 /// Runs a holder with its signals caught, and returns its exit code.
 pub(super) async fn run_holder(
@@ -53,11 +42,9 @@ pub(super) async fn run_holder(
 ) -> Outcome<Exit> {
     let mut signals = Signals::catch(rules).map_err(processes::failure)?;
     stderr::never_block().map_err(processes::failure)?;
-    // Start the thread that `runtime` keeps.
-    tokio::task::spawn_blocking(|| ()).await?;
     let exit = match holder(&mut signals).await {
         Err(failure) if failure.code == Code::CommandSurvives => {
-            // Wait for no node and no lookup. In a container this exit ends the survivor, and the lease ends soon.
+            // Wait for no node. In a container this exit ends the survivor, and the lease ends soon.
             output.failure(&failure);
             stderr::drain(ending::KILL_BEFORE);
             std::process::exit(failure.code.exit().number().into());

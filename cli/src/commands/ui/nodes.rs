@@ -14,6 +14,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::Response;
+use holdfast_proto::names;
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::tls::{self, Transport};
 use hyper::body::Bytes;
@@ -175,7 +176,7 @@ async fn get(
     endpoint: &str,
     target: &str,
 ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
-    let stream = TcpStream::connect(endpoint).await?;
+    let stream = TcpStream::connect(&*names::look_up_for_client(endpoint).await?).await?;
     stream.set_nodelay(true)?;
     // Every node accepts this host name, regardless of the name used to reach the node.
     let request = Request::get(format!("http://localhost{target}"));
