@@ -160,7 +160,7 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
         "BEING_REMOVED" => Failure::new(Code::Refused, message)
             .help("nothing was applied; holdfast namespace list shows what is left"),
         "COMPACTED" => Failure::new(Code::Compacted, message)
-            .help("list what there is now, and watch without --from-revision"),
+            .help("use holdfast state follow; or list, and watch with --from-revision one above the revision of that list. See holdfast help compacted"),
         "QUOTA_FULL" => Failure::new(Code::QuotaFull, "the state has reached its quota")
             .cause(message)
             .help("nothing was applied; holdfast namespace list shows what fills it, and holdfast state del deletes"),
