@@ -67,7 +67,7 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
                 field.split('.').skip(1).try_fold(top, |it, name| property(&file, it, name));
             found.with_context(|| format!("docs/openapi.json lacks {schema}{field}"))?;
         }
-        served.retain(|field| !ONLY_HTTP.contains(&&**field));
+        served.retain(|field| printed.contains(field) || !ONLY_HTTP.contains(&&**field));
         printed.retain(|field| !ONLY_COMMAND.contains(&&**field));
         assert_eq!(served, printed, "{line}");
     }

@@ -3,6 +3,8 @@
 mod abandoned;
 mod exclusive;
 mod export;
+pub(crate) mod fences;
+mod follow;
 pub(crate) mod races;
 mod removal;
 pub(crate) mod watch;

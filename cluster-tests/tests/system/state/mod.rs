@@ -1,6 +1,8 @@
 //! Object state: racing writes, watches and removal, under faults.
 
+mod consumers;
 pub(crate) mod counter;
 mod late_copies;
 mod removal;
+mod restarts;
 pub(crate) mod watch;

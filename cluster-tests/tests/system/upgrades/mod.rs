@@ -1,6 +1,7 @@
 //! The data and the nodes of every release work with this version.
 // guarantee: old-data-opens
 
+mod fences;
 mod migration;
 mod mixed;
 mod old_data;
