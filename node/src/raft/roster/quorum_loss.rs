@@ -29,12 +29,9 @@ impl QuorumLoss {
     /// Records what the leader of `term` has found, unless a later leader is known.
     pub(crate) fn note(&self, term: u64, lacks_quorum: bool, applied: u64) {
         let mut known = locked(&self.0);
-        if term > known.term && known.since.take().is_some() {
-            known.failures = (known.failures(applied).saturating_add(1), applied);
-        }
-        if term >= known.term {
+        known.enter(term, applied);
+        if term == known.term {
             known.since = lacks_quorum.then(|| known.since.unwrap_or_else(runtime::now));
-            known.term = term;
         }
     }
 
@@ -49,9 +46,11 @@ impl QuorumLoss {
         locked(&self.0).since.map(|since| since.elapsed())
     }
 
-    /// How many leaders before the present one have failed since something was committed.
-    pub(crate) fn failures(&self, applied: u64) -> u32 {
-        locked(&self.0).failures(applied)
+    /// How many leaders before that of `term` have failed since something was committed.
+    pub(crate) fn failures(&self, term: u64, applied: u64) -> u32 {
+        let mut known = locked(&self.0);
+        known.enter(term, applied);
+        known.failures(applied)
     }
 
     /// Records that this node gives way because its entries do not arrive.
@@ -66,6 +65,13 @@ impl QuorumLoss {
 }
 
 impl Known {
+    fn enter(&mut self, term: u64, applied: u64) {
+        if term > self.term && self.since.take().is_some() {
+            self.failures = (self.failures(applied).saturating_add(1), applied);
+        }
+        self.term = self.term.max(term);
+    }
+
     fn failures(&self, applied: u64) -> u32 {
         if has_committed(self.failures.1, applied) { 0 } else { self.failures.0 }
     }
@@ -97,8 +103,9 @@ mod tests {
     fn failed_leaders_count_until_more_than_a_first_entry_commits() {
         let loss = QuorumLoss::default();
         let fail = |(term, applied)| {
+            let failures = loss.failures(term, applied);
             loss.note(term, true, applied);
-            loss.failures(applied)
+            failures
         };
         assert_eq!([(7, 50), (7, 50), (9, 50), (10, 51), (10, 53)].map(fail), [0, 0, 1, 2, 0]);
     }

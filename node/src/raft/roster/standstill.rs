@@ -3,6 +3,7 @@
 //! It is progress if the member stores an entry, or if a transfer gets further than all earlier attempts. So heartbeats
 //! and resent entries are no progress.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::raft::meter::STEP_BYTES;
@@ -46,13 +47,12 @@ impl Standstill {
         self.furthest = self.furthest.max(position.saturating_sub(self.began_at));
         (self.began_at, self.error) = (position, Some(cause.to_owned()));
     }
+}
 
-    /// Describes a standstill that has lasted too long.
-    pub(crate) fn problem(&self) -> Option<String> {
-        let (seconds, cause) =
-            (self.lasted.as_secs(), self.error.as_deref().unwrap_or("no answer"));
-        (self.lasted >= STANDSTILL_MAX)
-            .then(|| format!("it has taken no entries for {seconds} s: {cause}"))
+impl fmt::Display for Standstill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cause = self.error.as_deref().unwrap_or("no answer");
+        write!(f, "it has taken no entries for {} s: {cause}", self.lasted.as_secs())
     }
 }
 
@@ -70,9 +70,8 @@ mod tests {
         assert_eq!(still.lasted, Duration::ZERO);
         still.failed("reset", first);
         still.note(STANDSTILL_MAX - SECOND, 2 * first);
-        assert_eq!(still.problem(), None);
         still.note(SECOND, 2 * first + BUFFERED_BYTES - 1);
-        assert_eq!(still.problem().unwrap(), "it has taken no entries for 10 s: reset");
+        assert_eq!(still.to_string(), "it has taken no entries for 10 s: reset");
         still.note(SECOND, 2 * first + BUFFERED_BYTES);
         assert_eq!((still.lasted, still.error), (Duration::ZERO, None));
     }

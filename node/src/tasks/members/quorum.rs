@@ -24,7 +24,7 @@ use holdfast_proto::v1;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::monitoring::alarm::{DISK_LOW, DISK_SLOW};
-use crate::monitoring::words::failing_links;
+use crate::monitoring::words::link_error;
 use crate::raft::roster::standstill::{STANDSTILL_MAX, Standstill};
 use crate::request::node::Node;
 use crate::runtime;
@@ -36,6 +36,8 @@ const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(50);
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 /// The longest standstill on a link that is known to lose large packets. The usual one outlasts most leases.
 const NARROW_STANDSTILL_MAX: Duration = Duration::from_secs(1);
+/// The same after a leader has failed and nothing was committed since: the writes have waited under that leader too.
+const REPEATED_STANDSTILL_MAX: Duration = Duration::from_secs(1);
 /// How often the wait before giving way doubles. A majority that recovers is still found within 160 s.
 const DOUBLINGS_MAX: u32 = 4;
 /// A longer time between two counts is this node's own pause, and no member's fault.
@@ -72,11 +74,12 @@ fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) -> bool {
         view.released(|| node.reports.all(&roster.distances).into_values().collect());
     released.remove(&roster.own().node_id);
     let can_commit = view.can_commit() && released.is_empty();
-    if !can_commit && !view.still.is_empty() && roster.quorum_loss.duration(term).is_none() {
-        let links = failing_links(roster.own().node_id, &node.followers(term));
+    let is_news = roster.quorum_loss.duration(term).is_none();
+    roster.quorum_loss.note(term, !can_commit, node.applied.index());
+    if is_news && !view.still.is_empty() && roster.quorum_loss.duration(term).is_some() {
+        let links = still_links(node, term, &view.still);
         tracing::error!(term, "this leader's entries reach no majority: {links}");
     }
-    roster.quorum_loss.note(term, !can_commit, node.applied.index());
     if !released.is_empty() && !view.starved.is_empty() {
         roster.quorum_loss.note_starved(node.applied.index());
     }
@@ -90,6 +93,16 @@ fn look(node: &Node, term: u64, voters: &[BTreeSet<u64>]) -> bool {
         );
     }
     can_commit
+}
+
+/// Names the link to each of these members, and its last error.
+fn still_links(node: &Node, term: u64, members: &BTreeSet<u64>) -> String {
+    let (followed, own) = (&node.peers.roster().followed, node.peers.own().node_id);
+    let describe = |&id: &u64| match followed.contact(id, term).and_then(|it| it.standstill) {
+        Some(standstill) if id != own => Some(link_error(own, id, &standstill.to_string())),
+        standstill => standstill.map(|_| "its own disk has not stored them".to_owned()),
+    };
+    members.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
 }
 
 fn note_progress(node: &Node, term: u64, passed: Duration) {
@@ -133,7 +146,7 @@ impl<'a> View<'a> {
         let mut view =
             View { term, voters, following: [roster.own().node_id].into(), ..View::default() };
         let (own, failures) =
-            (roster.own().node_id, roster.quorum_loss.failures(node.applied.index()));
+            (roster.own().node_id, roster.quorum_loss.failures(term, node.applied.index()));
         view.still.extend((roster.followed.standstill(own, term) >= STANDSTILL_MAX).then_some(own));
         for id in roster.others() {
             let is_reached = roster.distances.has_answered_within(id, CUT_OFF_AFTER);
@@ -162,6 +175,7 @@ impl<'a> View<'a> {
     /// Adds a member to `still` after `limit`, and to `starved` after a wait that the earlier leaders' failures double.
     fn judge(&mut self, id: u64, standstill: &Standstill, limit: Duration, failures: u32) {
         let is_over = standstill.lasted >= limit * (1 << failures.min(DOUBLINGS_MAX));
+        let limit = if failures > 0 { limit.min(REPEATED_STANDSTILL_MAX) } else { limit };
         self.still.extend((standstill.lasted >= limit).then_some(id));
         self.starved.extend((is_over && standstill.error.is_some()).then_some(id));
     }
@@ -278,6 +292,8 @@ mod tests {
         for (seconds, error, alarm, failures, expected) in [
             (9, Some("lost"), "", 0, (true, 0)),
             (10, Some("lost"), "", 0, (false, 1)),
+            (0, None, "", 1, (true, 0)),
+            (1, None, "", 1, (false, 0)),
             (39, Some("lost"), "", 2, (false, 0)),
             (40, Some("lost"), "", 2, (false, 1)),
             (160, Some("lost"), "", 99, (false, 1)),
