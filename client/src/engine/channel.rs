@@ -14,7 +14,7 @@ use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::Endpoint;
 
 use super::credential::Credential;
-use super::socket::{self, Metered, Moved};
+use super::socket::{self, Moved};
 
 /// Maximum response size in bytes. Large enough for the largest read: 256 values of 1 MiB, plus their names.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
@@ -51,7 +51,7 @@ pub(super) async fn open(
         let file = credential.reread()?;
         let trusted = tls::trusting(&file.ca)?;
         let stream = socket::open(&address, limit, |stream| tls::connect(stream, trusted)).await?;
-        let mut once = Some(TokioIo::new(Metered(Box::new(stream), moved)));
+        let mut once = Some(TokioIo::new(socket::noting(Box::new(stream), moved)));
         let connector = tower::service_fn(move |_| {
             ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
         });
@@ -61,7 +61,7 @@ pub(super) async fn open(
             let (address, moved) = (address.clone(), moved.clone());
             async move {
                 let stream = socket::open(&address, limit, |stream| ready(Ok(stream))).await?;
-                io::Result::Ok(TokioIo::new(Metered(Box::new(stream), moved)))
+                io::Result::Ok(TokioIo::new(socket::noting(Box::new(stream), moved)))
             }
         });
         (target.connect_with_connector(connector).await, None)

@@ -2,16 +2,14 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_proto::metered::{Direction, metered};
 use holdfast_proto::names;
 use holdfast_proto::tls::Transport;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -32,8 +30,14 @@ pub(super) struct Moved {
     pub(super) received: Option<Instant>,
 }
 
-/// A connection that notes when it has moved.
-pub(super) struct Metered(pub(super) Box<dyn Transport>, pub(super) Arc<Mutex<Moved>>);
+/// Makes a connection note when it has moved.
+pub(super) fn noting(stream: Box<dyn Transport>, moved: Arc<Mutex<Moved>>) -> Box<dyn Transport> {
+    metered(stream, move |direction, bytes| match direction {
+        _ if bytes < TRANSFER_BYTES_MIN => {}
+        Direction::Sent => locked(&moved).sent = Some(Instant::now()),
+        Direction::Received => locked(&moved).received = Some(Instant::now()),
+    })
+}
 
 /// Connects to `HOST:PORT`, and runs `then` on the stream. The lookup may take `limit`, and so may the rest. A slower
 /// lookup goes on, and serves a later call.
@@ -66,55 +70,6 @@ async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         tracing::debug!(%error, "pings may wait behind large requests");
     }
     Ok(stream)
-}
-
-impl AsyncRead for Metered {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        ready!(Pin::new(&mut self.0).poll_read(cx, buf))?;
-        if buf.filled().len() - before >= TRANSFER_BYTES_MIN {
-            locked(&self.1).received = Some(Instant::now());
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Metered {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.0).poll_write_vectored(cx, bufs))?;
-        if written >= TRANSFER_BYTES_MIN {
-            locked(&self.1).sent = Some(Instant::now());
-        }
-        Poll::Ready(Ok(written))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

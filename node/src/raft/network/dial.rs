@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::metered::metered;
 use holdfast_proto::names;
 use holdfast_proto::tls::{self, Transport};
 use hyper_util::rt::TokioIo;
@@ -12,8 +13,7 @@ use tokio::net::{TcpSocket, TcpStream};
 pub(super) use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
-use super::socket::{self, Metered};
-use super::{STEP_MAX, deepest_cause};
+use super::{STEP_MAX, deepest_cause, socket};
 use crate::raft::meter::Meter;
 use crate::raft::roster::Roster;
 use crate::runtime;
@@ -74,8 +74,10 @@ impl Dialer {
             tracing::debug!(%error, "only pings will notice that a connection stands still");
         }
         let (stream, key) = self.secure(stream, None, step).await?;
-        let (stream, keepalive_max): (Box<dyn Transport>, _) = match meter {
-            Some(meter) => (Box::new(Metered(stream, meter)), TRANSFER_KEEPALIVE_MAX),
+        let (stream, keepalive_max) = match meter {
+            Some(meter) => {
+                (metered(stream, move |_, bytes| meter.add(bytes)), TRANSFER_KEEPALIVE_MAX)
+            }
             None => (stream, KEEPALIVE_MAX),
         };
         let settings = settings()
