@@ -81,7 +81,7 @@ pub fn run_holdfast(
 }
 
 /// Builds a command that has no standard input, prints no colours, and inherits no `HOLDFAST_*` variable.
-pub(crate) fn isolated(program: impl AsRef<OsStr>) -> Command {
+pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("HOLDFAST_") {

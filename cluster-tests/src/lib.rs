@@ -62,7 +62,7 @@ pub use chaos::{Chaos, Kill};
 pub use child::{Child, end_with_parent, report_to_parent};
 pub use clients::{LONG_TTL, connect, holder, lease, noise, patient, store_at};
 pub use cluster::{Cluster, Options};
-pub use command::{Ended, run_holdfast};
+pub use command::{Ended, isolated, run_holdfast};
 pub use creator::CreatorProcess;
 pub use disk::{bytes_below, copy_dir};
 pub use elections::{as_flags, slow_elections, without_elections};

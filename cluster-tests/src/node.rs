@@ -19,7 +19,7 @@ pub struct NodeProcess {
     program: PathBuf,
     args: Vec<String>,
     env: Vec<(String, String)>,
-    descriptors_max: Option<u64>,
+    launcher: Vec<String>,
     log: PathBuf,
     child: Option<Child>,
 }
@@ -37,7 +37,7 @@ impl NodeProcess {
     ) -> anyhow::Result<NodeProcess> {
         let program = programs::holdfast()?;
         let log = log.to_owned();
-        Ok(NodeProcess { program, args, env, descriptors_max: None, log, child: None })
+        Ok(NodeProcess { program, args, env, launcher: Vec::new(), log, child: None })
     }
 
     /// Starts a node with [`serve_args`]. The node logs to a `.log` file beside its data directory.
@@ -66,13 +66,12 @@ impl NodeProcess {
             .open(&self.log)
             .with_context(|| format!("open {}", self.log.display()))?;
         writeln!(log, "--- holdfast {} {}", self.args.join(" "), more_args.join(" "))?;
-        let mut command = match self.descriptors_max {
+        let mut command = match self.launcher.split_first() {
             None => isolated(&self.program),
-            Some(max) => {
-                let mut shell = isolated("/bin/sh");
-                shell.args(["-c", "ulimit -n \"$0\" && exec \"$@\"", &max.to_string()]);
-                shell.arg(&self.program);
-                shell
+            Some((first, rest)) => {
+                let mut launcher = isolated(first);
+                launcher.args(rest).arg(&self.program);
+                launcher
             }
         };
         command.args(&self.args).args(more_args).envs(self.env.clone());
@@ -102,7 +101,14 @@ impl NodeProcess {
 
     /// Sets the process's hard limit on file descriptors. The limit takes effect at the next start.
     pub fn set_descriptors_max(&mut self, max: Option<u64>) {
-        self.descriptors_max = max;
+        let shell =
+            |max| ["/bin/sh".into(), "-c".into(), format!("ulimit -n {max} && exec \"$0\" \"$@\"")];
+        self.set_launcher(max.into_iter().flat_map(shell).collect());
+    }
+
+    /// Sets the words before the program for future starts. That command must `exec` the program.
+    pub fn set_launcher(&mut self, launcher: Vec<String>) {
+        self.launcher = launcher;
     }
 
     /// The process id, or `None` if the process is not running.

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use holdfast_client::{Client, ClientConfig, NodeStatus};
 use rustix::process::Signal;
 
@@ -116,6 +117,17 @@ impl Machine {
         lock(&self.node).set_program(program.to_owned());
     }
 
+    /// Sets the words before the program; see [`NodeProcess::set_launcher`].
+    pub fn set_launcher(&self, launcher: Vec<String>) {
+        lock(&self.node).set_launcher(launcher);
+    }
+
+    /// The process id of the machine's node, if it runs.
+    #[must_use]
+    pub fn pid(&self) -> Option<u32> {
+        lock(&self.node).pid()
+    }
+
     /// Starts the machine's node without waiting for it. `holdfast serve` gets only the data directory, the client
     /// address and these arguments.
     ///
@@ -203,6 +215,20 @@ impl Machine {
         let child = self.namespace.run(|| Ok(command.spawn()?))?;
         leftovers::note(&self.site, child.id())?;
         Ok(child)
+    }
+
+    /// Runs a job on its own thread in the machine's network namespace. Dropping the future cancels the job.
+    ///
+    /// # Errors
+    /// If the job fails.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        job: impl Future<Output = anyhow::Result<T>> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let (job, result) = job.remote_handle();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        self.namespace.run(|| Ok(std::thread::spawn(move || runtime.block_on(job))))?;
+        result.await
     }
 
     /// Turns segmentation offload off, because a virtual link passes offloaded packets whatever its MTU.

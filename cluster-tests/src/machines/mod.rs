@@ -4,7 +4,8 @@
 //! A [`Site`] is a few [`Machine`]s on one switch. A machine is a network namespace with the address 10.77.0.N, plus a
 //! directory. The switch is a bridge in another namespace, where the test itself runs at 10.77.0.254. A machine runs
 //! one node of any release, and can also run commands. A machine can lose its network link or get another address. A
-//! [`Forwarder`] forwards one address to several others.
+//! [`Forwarder`] forwards one address to several others. A [`Router`] and [`NameServers`] add the faults of real
+//! networks.
 //!
 //! # Invariants
 //! - No packet reaches the host's network, because neither the machines nor the test's sockets are on that network.
@@ -12,13 +13,14 @@
 //! - Dropping the [`Site`] removes everything, even if a test fails. Leftovers of a killed test process are removed
 //!   when the next site is created.
 //!
-//! This module needs root and `ip` (iproute2). If either is missing, the test is reported as skipped. The module does
-//! not cover routers or host names.
+//! This module needs root and `ip` (iproute2). If either is missing, the test is reported as skipped.
 
 mod forwarder;
 mod leftovers;
 mod machine;
+mod names;
 mod namespace;
+mod router;
 mod shell;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -28,6 +30,8 @@ use holdfast_client::{Client, ClientConfig};
 
 pub use forwarder::Forwarder;
 pub use machine::{CLIENT_PORT, Machine, PEER_PORT};
+pub use names::NameServers;
+pub use router::{Router, Uplink};
 pub use shell::Said;
 
 use crate::skip::skip;

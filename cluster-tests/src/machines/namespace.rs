@@ -34,6 +34,28 @@ impl Namespace {
         done.map(drop).with_context(|| commands.to_owned())
     }
 
+    /// Runs tc(8) commands in the namespace, one per line.
+    pub(super) fn tc(&self, commands: &str) -> anyhow::Result<()> {
+        ip(&["netns", "exec", &self.name, "tc", "-batch", "-"], commands).map(drop)
+    }
+
+    /// Runs nft(8) commands in the namespace.
+    pub(super) fn nft(&self, commands: &str) -> anyhow::Result<()> {
+        ip(&["netns", "exec", &self.name, "nft", "--file", "-"], commands).map(drop)
+    }
+
+    /// Appends nft(8) rules, one per line, to the chain of a hook such as `input`.
+    pub(super) fn filter(&self, hook: &str, rules: &str) -> anyhow::Result<()> {
+        let chain = format!("chain {hook} {{\ntype filter hook {hook} priority 0\n{rules}}}");
+        self.nft(&format!("table ip faults {{\n{chain}\n}}\n"))
+    }
+
+    /// Changes one of the namespace's settings below `net.ipv4`.
+    pub(super) fn set_ipv4(&self, setting: &str, value: &str) -> anyhow::Result<()> {
+        let path = format!("/proc/sys/net/ipv4/{setting}");
+        self.run(|| std::fs::write(&path, value).with_context(|| format!("write {path}")))
+    }
+
     /// The ids of all processes in the namespace.
     pub(super) fn processes(&self) -> anyhow::Result<Vec<u32>> {
         let pids = ip(&["netns", "pids", &self.name], "")?;

@@ -36,6 +36,13 @@ pub(crate) enum Part {
 pub(crate) struct SlowSyncs(TempDir);
 
 impl SlowSyncs {
+    /// Compiles the library, and also returns the environment variable that loads it.
+    pub(crate) fn new() -> anyhow::Result<(SlowSyncs, (String, String))> {
+        let dir = tempfile::tempdir()?;
+        let variable = preload(SOURCE, dir.path())?;
+        Ok((SlowSyncs(dir), variable))
+    }
+
     /// Starts three nodes whose syncs are not delayed yet.
     pub(crate) async fn start(options: Options) -> anyhow::Result<(SlowSyncs, Cluster)> {
         SlowSyncs::start_nodes(3, options).await
@@ -46,9 +53,9 @@ impl SlowSyncs {
         size: usize,
         mut options: Options,
     ) -> anyhow::Result<(SlowSyncs, Cluster)> {
-        let dir = tempfile::tempdir()?;
-        options.env.push(preload(SOURCE, dir.path())?);
-        Ok((SlowSyncs(dir), Cluster::start(size, options).await?))
+        let (syncs, variable) = SlowSyncs::new()?;
+        options.env.push(variable);
+        Ok((syncs, Cluster::start(size, options).await?))
     }
 
     /// Sets the delay of a node, in steps of 100 ms. A restart ends it.
@@ -59,7 +66,16 @@ impl SlowSyncs {
         part: Part,
         by: Duration,
     ) -> anyhow::Result<()> {
-        let pid = cluster.pid(node).context("the node runs")?;
+        self.delay_part(cluster.pid(node).context("the node runs")?, part, by)
+    }
+
+    /// Sets the delay of all syncs of one process.
+    pub(crate) fn delay_process(&self, pid: u32, by: Duration) -> anyhow::Result<()> {
+        self.delay_part(pid, Part::Log, by)?;
+        self.delay_part(pid, Part::State, by)
+    }
+
+    fn delay_part(&self, pid: u32, part: Part, by: Duration) -> anyhow::Result<()> {
         let file = std::fs::File::create(self.0.path().join(format!("{pid}-{part:?}")))?;
         Ok(file.set_len(by.as_millis().try_into()?)?)
     }
@@ -67,8 +83,7 @@ impl SlowSyncs {
     /// Sets the delay of all syncs of all nodes.
     pub(crate) fn delay_all(&self, cluster: &Cluster, by: Duration) -> anyhow::Result<()> {
         for node in cluster.running() {
-            self.delay(cluster, node, Part::Log, by)?;
-            self.delay(cluster, node, Part::State, by)?;
+            self.delay_process(cluster.pid(node).context("the node runs")?, by)?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ pub(crate) mod load;
 mod lost;
 mod maintenance;
 mod moved;
+mod networks;
 mod older_copy;
 mod other_ways;
 mod recovery;

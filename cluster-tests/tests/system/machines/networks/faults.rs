@@ -1,0 +1,108 @@
+//! The faults and their places.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use holdfast_cluster_tests::machines::Uplink;
+use holdfast_cluster_tests::millis;
+
+use super::bed::{Bed, OUTSIDER, VOTERS};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    /// The first of two name servers is off, so a lookup takes 5 s.
+    SlowLookups,
+    FailingLookups,
+    /// A firewall passes only established connections.
+    NoNewConnections,
+    /// A firewall has forgotten the established connections, and silently drops their packets.
+    LostState,
+    /// A firewall resets each connection after 300 kB, so the bytes of a larger write keep moving in vain.
+    Resets,
+    /// Packets of more bytes are lost, and the sender is not told.
+    Mtu(u32),
+    /// 10 Mbit/s.
+    SlowLink,
+    /// 2 Mbit/s behind a queue of 3 s, in which pings and heartbeats wait too.
+    DeepQueue,
+    /// A round trip of 150 ms, with 2 % loss in each direction.
+    FarAndLossy,
+    /// 15 % loss in each direction.
+    HeavyLoss,
+    /// Each sync takes so many seconds. This must not be mistaken for a fault of the network.
+    SlowSyncs(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Place {
+    Leader,
+    Follower,
+    /// All links between nodes, or the lookups of all machines.
+    Everywhere,
+    /// The links of the client that makes the large write.
+    Client,
+}
+
+impl Fault {
+    pub(super) fn begin(self, bed: &mut Bed<'_>) -> anyhow::Result<()> {
+        let (machines, paths) = bed.cell.place.machines_and_paths(bed);
+        let filter = |rules: &[&str]| bed.router.filter(&paths, rules);
+        let uplink = |mbit_per_second, queue_ms, delay_ms| Uplink {
+            mbit_per_second,
+            queue: millis(queue_ms),
+            delay: millis(delay_ms),
+        };
+        match self {
+            Fault::SlowLookups => machines.iter().try_for_each(|&it| bed.names.slow_down(it)),
+            Fault::FailingLookups => machines.iter().try_for_each(|&it| bed.names.refuse(it)),
+            Fault::NoNewConnections => filter(&["tcp flags & (syn | ack) == syn drop"]),
+            Fault::LostState => {
+                filter(&["tcp flags & (syn | ack) == syn ct mark set 1", "ct mark 0 drop"])
+            }
+            Fault::Resets => filter(&["ct bytes > 300000 reject with tcp reset"]),
+            Fault::Mtu(bytes) => filter(&[&format!("ip length > {bytes} drop")]),
+            Fault::SlowLink => bed.router.shape(&paths, uplink(10, 50, 0)),
+            Fault::DeepQueue => bed.router.shape(&paths, uplink(2, 3000, 0)),
+            Fault::FarAndLossy => {
+                filter(&["numgen random mod 100 < 2 drop"])?;
+                bed.router.shape(&paths, uplink(100, 50, 75))
+            }
+            Fault::HeavyLoss => filter(&["numgen random mod 100 < 15 drop"]),
+            Fault::SlowSyncs(seconds) => {
+                let syncs = bed.syncs.as_ref().context("the nodes have loaded the library")?;
+                let mut pids = machines.iter().filter_map(|&it| bed.site.machine(it).pid());
+                pids.try_for_each(|pid| syncs.delay_process(pid, Duration::from_secs(seconds)))
+            }
+        }
+    }
+
+    /// How long a leader needs to store so much on both followers.
+    pub(super) fn time_for(self, kilobytes: usize) -> Duration {
+        let at = |kilobytes_per_second| millis(1000 * kilobytes as u64 / kilobytes_per_second);
+        match self {
+            // The followers share the leader's uplink.
+            Fault::SlowLink => at(600),
+            Fault::DeepQueue => at(120),
+            // TCP sends about 1 / sqrt(loss) packets in a round trip.
+            Fault::FarAndLossy => at(68),
+            // A write waits for the sync in progress, for that of the entries ahead, and then for its own.
+            Fault::SlowSyncs(seconds) => Duration::from_secs(3 * seconds),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+impl Place {
+    fn machines_and_paths(self, bed: &Bed<'_>) -> (Vec<u8>, Vec<(u8, u8)>) {
+        let from = |one| VOTERS.into_iter().filter(move |&to| to != one).map(move |to| (one, to));
+        let around = |one| (vec![one], from(one).flat_map(|(a, b)| [(a, b), (b, a)]).collect());
+        match self {
+            Place::Leader => around(bed.leader),
+            Place::Follower => around(bed.follower),
+            Place::Client => around(OUTSIDER),
+            Place::Everywhere => {
+                ((1..=OUTSIDER).collect(), VOTERS.into_iter().flat_map(from).collect())
+            }
+        }
+    }
+}

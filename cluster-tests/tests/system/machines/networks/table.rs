@@ -1,0 +1,115 @@
+//! The cells, and what each one may cost.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::acts::Act::{self, *};
+use super::faults::Fault::{self, *};
+use super::faults::Place::{self, *};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cell {
+    pub(super) fault: Fault,
+    pub(super) place: Place,
+    pub(super) act: Act,
+    /// The size of the act's large write.
+    pub(super) kilobytes: usize,
+    pub(super) is_secured: bool,
+    /// Whether both followers run release 0.8.0.
+    pub(super) has_old_followers: bool,
+}
+
+fn cell(fault: Fault, place: Place, act: Act, kilobytes: usize) -> Cell {
+    Cell { fault, place, act, kilobytes, is_secured: false, has_old_followers: false }
+}
+
+/// The cells that CI runs.
+pub(super) fn main_cells() -> Vec<Cell> {
+    vec![
+        cell(SlowLookups, Everywhere, KillLeader, 4),
+        cell(FailingLookups, Follower, MoveLead, 4),
+        cell(NoNewConnections, Follower, MoveLead, 4),
+        cell(Mtu(1280), Leader, Write, 4).secured(),
+        cell(SlowLink, Everywhere, Write, 8000),
+        cell(FarAndLossy, Everywhere, Write, 1000),
+        cell(Mtu(1400), Everywhere, Write, 4),
+    ]
+}
+
+pub(super) fn all_cells() -> Vec<Cell> {
+    let mut cells = vec![
+        cell(SlowSyncs(15), Everywhere, Write, 4),
+        cell(SlowSyncs(4), Everywhere, Write, 4),
+        cell(HeavyLoss, Everywhere, Write, 4),
+        cell(Mtu(1400), Everywhere, Write, 4),
+        cell(SlowLink, Everywhere, Overload, 500),
+        cell(SlowLookups, Everywhere, Restart, 1000),
+        cell(SlowLookups, Everywhere, Join, 1000),
+        cell(SlowLink, Everywhere, Write, 8000),
+    ];
+    for place in [Everywhere, Leader, Follower] {
+        for fault in [Mtu(1280), Mtu(1400), Resets, LostState, SlowLink, DeepQueue, FarAndLossy] {
+            cells.push(cell(fault, place, Write, 1000));
+        }
+        for fault in [SlowLookups, FailingLookups, NoNewConnections] {
+            cells.extend([MoveLead, KillLeader].map(|act| cell(fault, place, act, 1000)));
+        }
+    }
+    for (fault, kilobytes) in [(SlowLink, 8000), (DeepQueue, 1000), (FarAndLossy, 1000)] {
+        cells.push(cell(fault, Everywhere, Forward, kilobytes));
+        cells.push(cell(fault, Follower, Snapshot, 2 * kilobytes));
+        cells.push(cell(fault, Client, Write, kilobytes));
+        cells.push(Cell { has_old_followers: true, ..cell(fault, Everywhere, Write, kilobytes) });
+    }
+    for fault in [Mtu(1280), Resets, LostState] {
+        cells.push(Cell { has_old_followers: true, ..cell(fault, Leader, Write, 1000) });
+    }
+    cells
+}
+
+impl Cell {
+    pub(super) fn secured(self) -> Cell {
+        Cell { is_secured: true, ..self }
+    }
+
+    /// How long small writes may pause: 15 s, plus the time that the bytes need.
+    pub(super) fn pause_max(&self) -> Duration {
+        let kilobytes = match (self.place, self.act) {
+            (Follower | Client, _) => 0,
+            (_, Overload) => self.kilobytes * super::acts::OVERLOAD_WRITERS,
+            _ => self.kilobytes,
+        };
+        Duration::from_secs(15) + self.fault.time_for(kilobytes)
+    }
+
+    /// Whether two nodes are left that can connect, and send each other the large write.
+    pub(super) fn has_sound_majority(&self) -> bool {
+        !matches!(
+            (self.fault, self.place, self.act),
+            (Mtu(_) | Resets | NoNewConnections, Everywhere, _)
+                | (NoNewConnections, Follower, KillLeader)
+        )
+    }
+
+    /// How many new terms may begin in a minute, if that is limited.
+    pub(super) fn terms_max(&self) -> Option<u64> {
+        match (self.fault, self.place, self.act) {
+            (_, _, MoveLead | KillLeader | Restart) => None,
+            (_, Follower | Client, _) => Some(0),
+            (Mtu(_) | Resets, _, _) => Some(3),
+            // These hold up heartbeats for longer than an election timeout.
+            (LostState | DeepQueue, _, _) => None,
+            _ => Some(0),
+        }
+    }
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Cell { fault, place, act, kilobytes, .. } = self;
+        let fault = format!("{fault:?}").replace(['(', ')'], "");
+        let mixed = if self.has_old_followers { "/mixed" } else { "" };
+        let security = if self.is_secured { "secured" } else { "plain" };
+        write!(f, "{fault}/{place:?}/{act:?}/{kilobytes}kB{mixed}/{security}")
+    }
+}
