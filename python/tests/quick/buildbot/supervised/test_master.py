@@ -197,7 +197,8 @@ def test_report_has_the_ages_of_builds_and_the_digests_of_files(starting, superv
     assert report.files["the loaded configuration"] == "digest"
 
 
-def test_oldest_requests_are_reported_before_their_build_starts(master, supervisor):
+@pytest.mark.usefixtures("master")
+def test_oldest_requests_are_reported_before_their_build_starts(supervisor):
     ids, build = range(supervised.REQUESTS_MAX + 1), Build.__new__(Build)
     build.builder = SimpleNamespace(name="job")
     build.requests = [SimpleNamespace(id=one) for one in reversed(ids)]
