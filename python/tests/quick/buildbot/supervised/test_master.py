@@ -288,3 +288,10 @@ def test_first_master_refuses_to_start_only_beside_a_living_namesake(master, sup
     outcome = master.result(setting_up, lambda: beat(int(case != "silent")))
     assert (outcome is ConfigErrors) == (case == "namesake")
     assert (master.reactor.seconds() > 0) == (case in ("namesake", "silent"))
+
+
+def test_unchanged_standing_starts_no_round(master):
+    rounds = []
+    master.layout.look_at_twins = lambda: rounds.append(1)
+    master.become(ACTIVE), master.become(ACTIVE)
+    assert rounds == [1]
