@@ -37,9 +37,14 @@ async fn consumers_get_every_item_in_order() -> anyhow::Result<()> {
     names.iter().try_for_each(|name| fs::write(file(name, "cursor"), ""))?;
     ensure!(shell(&cluster)?.args(["-c", "mkfifo pipe"]).status()?.success());
     let log = |name: &str| fs::read_to_string(file(name, "log")).unwrap_or_default();
-    let reached = async |item: usize| {
-        let has = |name: &&str| log(name).lines().any(|line| line == item.to_string());
-        cluster.wait("the consumers catch up", async || names.iter().all(has).then_some(())).await
+    // Each wait covers only a few items, because it includes the time to write them.
+    let reached = async |last: usize| {
+        for item in (0..last).step_by(10).chain([last]).map(|item| item.to_string()) {
+            let has = |name: &&str| log(name).lines().any(|line| line == item);
+            let what = format!("the consumers get item {item}");
+            cluster.wait(&what, async || names.iter().all(has).then_some(())).await?;
+        }
+        anyhow::Ok(())
     };
 
     for (round, name) in FAULTS.into_iter().enumerate() {
