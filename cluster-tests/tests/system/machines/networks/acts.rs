@@ -89,9 +89,12 @@ impl Act {
             }
             Act::Join => bed.join(OUTSIDER).await?,
             Act::Snapshot => {
+                // The follower also got a snapshot when it joined.
+                let earlier = leader.log()?.len();
                 bed.start_node(bed.follower, &["serve"])?;
-                let is_installed =
-                    async || leader.log().ok()?.find("n2 has installed the snapshot");
+                let is_installed = async || {
+                    leader.log().ok()?.get(earlier..)?.find("n2 has installed the snapshot")
+                };
                 wait_for("the snapshot is installed", 2 * HANG, is_installed).await?;
                 return bed.wait_ready(bed.follower).await;
             }
