@@ -4,4 +4,5 @@ mod bench;
 mod foreign_files;
 mod local_cluster;
 mod local_masters;
+mod slow_lookups;
 mod unusual_hosts;
