@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.cluster import wait_until
+
 from .rig import RETRY, SUCCESS
 
 FATAL = """
@@ -19,6 +21,7 @@ builder('fatal', 'w', Fatal())
 def test_build_that_kills_three_masters_is_named(new_rig):
     with new_rig(config=FATAL) as rig:
         rig.run("start"), rig.start_workers("w"), rig.hook("fatal")
-        rig.wait_warning("a master was lost 3 times")
+        for nth in range(3):
+            wait_until(lambda nth=nth: rig.results("fatal").count(RETRY) > nth, rig.status)
         rig.wait_results("fatal", [RETRY] * 3 + [SUCCESS]), rig.wait_healthy()
         assert "each time while running request 1 of 'fatal'" in rig.run("status")
