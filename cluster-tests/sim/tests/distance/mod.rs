@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{Command, Request, sessions};
-use holdfast_node::sim::{self, Away, World};
+use holdfast_node::sim::{self, Away, CallFailed, World};
 use holdfast_sim::{story, until};
 
 const FARTHEST: Duration = ms(300);
@@ -29,8 +29,12 @@ async fn work(world: &Arc<World>, node: u64) -> Duration {
     let open = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
     let written = world.write(node, Request { origin: None, command: open }, ms(10_000)).await;
     let (revision, took) = (written.unwrap().revision, sim::now() - began);
-    let read = world.read(node, false, ms(10_000)).await.unwrap();
-    assert!(read.header().revision >= revision);
+    let mut read = world.read(node, false, ms(10_000)).await;
+    if matches!(&read, Err(CallFailed::NotApplied(why)) if why == "Behind") {
+        // A node refuses a read after 200 ms of saving a new term, and a sync may stall for twice as long.
+        read = world.read(node, false, ms(10_000)).await;
+    }
+    assert!(read.unwrap().header().revision >= revision);
     took
 }
 

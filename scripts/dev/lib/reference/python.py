@@ -58,16 +58,10 @@ INTERNAL = re.compile(
     r"|holdfast\.errors\.Header\.of"
 )
 """The paths that are left out: only the package itself, or Buildbot, uses them."""
-CONSTRUCTED = re.compile(
-    r"holdfast\.(watch\.\w+Filter|persistence\.Object|buildbot\.\w+)"
-)
+CONSTRUCTED = re.compile(r"holdfast\.(watch\.\w+Filter|persistence\.Object|buildbot\.\w+)")
 """The classes that show their constructor even if their docstring has no ``Args``."""
-_CORE_ONLY = re.compile(
-    r"The operations are coroutines\.\s*|With ``ends_with_client``.*"
-)
-_SEE = re.compile(
-    r"^See ``(holdfast\.[\w.]+)``[.;]|; see ``(holdfast\.\w+\.[\w.]+)``(?=\.)"
-)
+_CORE_ONLY = re.compile(r"The operations are coroutines\.\s*|With ``ends_with_client``.*")
+_SEE = re.compile(r"^See ``(holdfast\.[\w.]+)``[.;]|; see ``(holdfast\.\w+\.[\w.]+)``(?=\.)")
 _LINE_MAX = 100
 
 Item = Any
@@ -77,9 +71,7 @@ Item = Any
 def page(source: Path) -> Iterator[str]:
     """The blocks of the page."""
     package = griffe.load("holdfast", search_paths=[source], allow_inspection=False)
-    modules = {
-        package[name]: _public(package[name], names) for name, names in MODULES.items()
-    }
+    modules = {package[name]: _public(package[name], names) for name, names in MODULES.items()}
     yield from ("# Python reference", INTRODUCTION)
     rows = [
         (link(module.path), ", ".join(link(item.path, item.name) for item in items))
@@ -105,11 +97,7 @@ def page(source: Path) -> Iterator[str]:
 
 def _public(module: Item, names: str) -> list[Item]:
     listed = module.exports if names == "*" else names.split()
-    return [
-        module[name]
-        for name in listed
-        if not INTERNAL.fullmatch(f"{module.path}.{name}")
-    ]
+    return [module[name] for name in listed if not INTERNAL.fullmatch(f"{module.path}.{name}")]
 
 
 def _class(item: Item) -> Iterator[str]:
@@ -126,14 +114,8 @@ def _class(item: Item) -> Iterator[str]:
 def _variant(item: Item, blocking: Item) -> Iterator[str]:
     """A class of another client, as far as its text differs from that of the blocking client."""
     members, theirs = _members(item), _members(blocking)
-    same = [
-        n
-        for n in members
-        if n in theirs and _docstring(members[n]) == _docstring(theirs[n])
-    ]
-    yield from (
-        block for block in _docstring(item) if block not in _docstring(blocking)
-    )
+    same = [n for n in members if n in theirs and _docstring(members[n]) == _docstring(theirs[n])]
+    yield from (block for block in _docstring(item) if block not in _docstring(blocking))
     yield f"As in {link(blocking.path)}: {', '.join(f'`{name}`' for name in same)}."
     own = [member for name, member in members.items() if name not in same]
     yield from _described(item.path.removeprefix("holdfast."), own)
@@ -188,21 +170,15 @@ def _definition(item: Item) -> Iterator[str]:
 
 def _operation(item: Item) -> Item:
     """The operation that an attribute such as ``blocking(state.State.get)`` wraps, or the item."""
-    wrapped = item.is_attribute and re.match(
-        r"\w+\((\w+\.[A-Z]\w+\.\w+)[,)]", str(item.value)
-    )
+    wrapped = item.is_attribute and re.match(r"\w+\((\w+\.[A-Z]\w+\.\w+)[,)]", str(item.value))
     return item.package[wrapped[1]] if wrapped else item
 
 
 def _signature(name: str, function: Item, returns: object) -> str:
     parts: list[str] = []
     for parameter in function.parameters:
-        stars = {"variadic positional": "*", "variadic keyword": "**"}.get(
-            parameter.kind.value, ""
-        )
-        if parameter.kind.value == "keyword-only" and not any(
-            part[0] == "*" for part in parts
-        ):
+        stars = {"variadic positional": "*", "variadic keyword": "**"}.get(parameter.kind.value, "")
+        if parameter.kind.value == "keyword-only" and not any(part[0] == "*" for part in parts):
             parts.append("*")
         annotation = f": {parameter.annotation}" if parameter.annotation else ""
         constant = function.module.attributes.get(str(parameter.default))
@@ -243,9 +219,7 @@ def _list(section: Any) -> str:
     lines = [f"{section.kind.value.capitalize()}:\n"]
     for entry in section.value:
         name = getattr(entry, "name", None) or entry.annotation
-        lines.append(
-            f"- {f'`{name}`: ' if name else ''}{' '.join(entry.description.split())}"
-        )
+        lines.append(f"- {f'`{name}`: ' if name else ''}{' '.join(entry.description.split())}")
     return _markdown("\n".join(lines))
 
 
