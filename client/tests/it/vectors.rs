@@ -65,7 +65,8 @@ async fn run(script: Script, statuses: &BTreeMap<String, Said>) {
         status => Action::Fail(statuses[status].status()),
     });
     node.on(method, actions);
-    let state = client(&[&node]).with_timeout(copies.map_or(SHORT, |_| HANG)).state();
+    // Ten scripts share one thread, so their first steps need more time than those of one.
+    let state = client(&[&node]).with_timeout(copies.map_or(2 * SHORT, |_| HANG)).state();
     let error = match call.as_str() {
         "write" if copies.is_none() && outcome == "not applied" => {
             node.limit_attempts(method, fates.len() + 1, state.set(1, "key", "value")).await.err()
