@@ -34,7 +34,7 @@ from holdfast.errors import (
     Unavailable,
 )
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 """The release, as ``holdfast version`` prints it."""
 
 __all__ = [
