@@ -124,6 +124,7 @@ fn note_progress(node: &Node, term: u64, passed: Duration) {
 /// How the members answer the leader of `term`. A member that is in no set is cut off or down.
 #[derive(Default)]
 struct View<'a> {
+    leader: u64,
     term: u64,
     /// One set of voters, or two during a change.
     voters: &'a [BTreeSet<u64>],
@@ -135,7 +136,7 @@ struct View<'a> {
     awaited: BTreeSet<u64>,
     /// The members towards which entries have stood still for too long.
     still: BTreeSet<u64>,
-    /// The members of `still` whose transfers fail, and for which this leader has waited long enough to give way.
+    /// The members of `still` whose links fail, and for which this leader has waited long enough to give way.
     starved: BTreeSet<u64>,
 }
 
@@ -143,10 +144,10 @@ impl<'a> View<'a> {
     fn of(node: &Node, term: u64, voters: &'a [BTreeSet<u64>]) -> View<'a> {
         let roster = node.peers.roster();
         let election_max = Duration::from_millis(node.config.election_max_ms);
-        let mut view =
-            View { term, voters, following: [roster.own().node_id].into(), ..View::default() };
         let (own, failures) =
             (roster.own().node_id, roster.quorum_loss.failures(term, node.applied.index()));
+        let mut view =
+            View { leader: own, term, voters, following: [own].into(), ..View::default() };
         view.still.extend((roster.followed.standstill(own, term) >= STANDSTILL_MAX).then_some(own));
         for id in roster.others() {
             let is_reached = roster.distances.has_answered_within(id, CUT_OFF_AFTER);
@@ -154,11 +155,7 @@ impl<'a> View<'a> {
             let silence = contact.as_ref().map_or(Duration::ZERO, |it| it.heard.elapsed());
             let is_released = contact.as_ref().is_some_and(|it| it.is_released);
             if let Some(standstill) = contact.and_then(|it| it.standstill) {
-                let limit = match roster.distances.is_narrow(id) && standstill.error.is_some() {
-                    true => NARROW_STANDSTILL_MAX,
-                    false => STANDSTILL_MAX,
-                };
-                view.judge(id, &standstill, limit, failures);
+                view.judge(id, &standstill, roster.distances.is_narrow(id), failures);
             }
             if silence <= node.silent_after(id) || (is_released && is_reached) {
                 view.following.insert(id);
@@ -172,12 +169,15 @@ impl<'a> View<'a> {
         view
     }
 
-    /// Adds a member to `still` after `limit`, and to `starved` after a wait that the earlier leaders' failures double.
-    fn judge(&mut self, id: u64, standstill: &Standstill, limit: Duration, failures: u32) {
+    /// Adds a member to `still`, and to `starved` after a wait that the earlier leaders' failures double.
+    fn judge(&mut self, id: u64, standstill: &Standstill, is_narrow: bool, failures: u32) {
+        let has_failed = standstill.error.is_some();
+        let limit = if is_narrow && has_failed { NARROW_STANDSTILL_MAX } else { STANDSTILL_MAX };
         let is_over = standstill.lasted >= limit * (1 << failures.min(DOUBLINGS_MAX));
         let limit = if failures > 0 { limit.min(REPEATED_STANDSTILL_MAX) } else { limit };
         self.still.extend((standstill.lasted >= limit).then_some(id));
-        self.starved.extend((is_over && standstill.error.is_some()).then_some(id));
+        // A proxy accepts the bytes that it cannot pass on, so a transfer over it takes long to fail.
+        self.starved.extend((is_over && (has_failed || is_narrow)).then_some(id));
     }
 
     /// Whether a quorum stores this leader's entries, or may be about to.
@@ -204,7 +204,11 @@ impl<'a> View<'a> {
     /// Whether this leader's heartbeats keep the reporting node from an election that could succeed.
     fn holds_back(&self, report: &v1::NodeReport, useless: &BTreeSet<u64>) -> bool {
         let reached = report.links.iter().filter(|link| !link.failing).map(|link| link.node_id);
-        let sound = reached.chain([report.node_id]).filter(|id| !useless.contains(id));
+        // This leader would not vote for a member that lacks its entries.
+        let refusing = self.starved.contains(&report.node_id).then_some(self.leader);
+        let sound = reached
+            .chain([report.node_id])
+            .filter(|id| !useless.contains(id) && Some(*id) != refusing);
         // A node in a later term needs no release, and its answer to a heartbeat makes this leader step down.
         report.term <= self.term
             && self.following.contains(&report.node_id)
@@ -239,7 +243,7 @@ mod tests {
     }
 
     fn followed_by_n2(voters: &[BTreeSet<u64>]) -> View<'_> {
-        View { term: TERM, voters, following: [1, 2].into(), ..View::default() }
+        View { leader: 1, term: TERM, voters, following: [1, 2].into(), ..View::default() }
     }
 
     // guarantee: connected-majority-serves
@@ -260,6 +264,29 @@ mod tests {
         let stalled = |stalled| View { stalled, ..followed_by_n2(&voters) };
         assert!(!releases(&stalled([3, 4, 5].into()), TERM, &all));
         assert!(releases(&stalled([5].into()), TERM, &all), "n3 and n4 are cut off");
+    }
+
+    // guarantee: disk-faults-are-contained
+    #[test]
+    fn a_slow_sync_of_the_only_sound_follower_releases_nobody() {
+        let voters = [(1..=3).collect()];
+        let (still, starved, stalled, awaited) = ([2].into(), [2].into(), [3].into(), [3].into());
+        let view = View { still, starved, stalled, awaited, ..followed_by_n2(&voters) };
+        assert!(view.can_commit() && !releases(&view, TERM, &[1, 3]));
+    }
+
+    #[test]
+    fn a_narrow_link_needs_no_failed_transfer_after_the_usual_wait() {
+        let voters = [(1..=3).collect()];
+        for (seconds, error, expected) in
+            [(1, Some("lost"), true), (9, None, false), (10, None, true)]
+        {
+            let (mut view, mut standstill) = (followed_by_n2(&voters), Standstill::new(None, 0));
+            standstill.lasted = Duration::from_secs(seconds);
+            standstill.error = error.map(str::to_owned);
+            view.judge(2, &standstill, true, 0);
+            assert_eq!(releases(&view, TERM, &[3]), expected, "after {seconds} s");
+        }
     }
 
     #[test]
@@ -303,7 +330,7 @@ mod tests {
             let (mut view, mut standstill) = (followed_by_n2(&voters), Standstill::new(None, 0));
             standstill.lasted = Duration::from_secs(seconds);
             standstill.error = error.map(str::to_owned);
-            view.judge(2, &standstill, STANDSTILL_MAX, failures);
+            view.judge(2, &standstill, false, failures);
             let links = vec![v1::Link { node_id: 3, ..Default::default() }];
             let alarms = vec![alarm.to_owned()];
             let report = v1::NodeReport { node_id: 2, links, alarms, ..Default::default() };
