@@ -58,8 +58,12 @@ def is_of_site(function: Any) -> bool:
 
     A function of ``master.cfg`` has no module.
     """
-    package = str(getattr(function, "__module__", None)).partition(".")[0]
-    return package not in ("buildbot", "holdfast", "sqlalchemy", "twisted")
+    return is_module_of_site(str(getattr(function, "__module__", None)))
+
+
+def is_module_of_site(name: str) -> bool:
+    """As :func:`is_of_site`, for the name of a module."""
+    return name.partition(".")[0] not in ("buildbot", "holdfast", "sqlalchemy", "twisted")
 
 
 def _deferring(function: Call) -> Call:

@@ -7,11 +7,13 @@ heartbeat, and each transaction that raises one of them renews it.
 from __future__ import annotations
 
 import secrets
+import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.adapter.patches import is_module_of_site
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import is_outage
 from holdfast.buildbot.separate.checkpoints.records import CLASS, text_of, value_of
@@ -115,6 +117,7 @@ class Local:
     def listen(self) -> None:
         """Follows Buildbot's statements for the life of the process."""
         sa.event.listen(self._pool.engine, "before_execute", self._before, retval=True)
+        sa.event.listen(self._pool.engine, "before_cursor_execute", self._before_sql)
         sa.event.listen(self._pool.engine, "after_execute", self._after)
         sa.event.listen(self._pool.engine, "handle_error", self._failed)
 
@@ -150,6 +153,18 @@ class Local:
                 row = {**row, "number": max(row["number"], self.numbers[row["builderid"]] + 1)}
         return statement, rows, row
 
+    def _before_sql(
+        self, conn: Any, _cursor: Any, _text: str, _values: Any, context: Any, _is_many: bool
+    ) -> None:
+        """Follows all tables from a site's first statement on.
+
+        A new temporary trigger aborts the open queries of its connection, and the site may write
+        while it goes through one. Also, ``exec_driver_sql`` does not reach :meth:`_before`.
+        """
+        if is_module_of_site(_issuer()):
+            self.touches.follow(conn, "")
+            self.writes += context.compiled is None
+
     def _after(
         self, conn: Any, statement: Any, _rows: Any, _row: Any, _options: Any, result: Any
     ) -> None:
@@ -165,6 +180,14 @@ class Local:
 
 def _tables(conn: Any) -> Tables:
     return Tables(conn.connection.driver_connection)
+
+
+def _issuer() -> str:
+    """Returns the module that has called SQLAlchemy. Only an event's listener may call this."""
+    frame = sys._getframe(2)
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("sqlalchemy."):
+        frame = frame.f_back
+    return str(frame.f_globals.get("__name__"))
 
 
 def _written_by(statement: Any) -> str | None:

@@ -26,6 +26,7 @@ _NOTED = {
 }
 """The followed tables, each with the column whose value is noted."""
 _FUNCTION = "holdfast_touch"
+_HAS_ALL = "holdfast_has_all_triggers"
 
 
 class Touches:
@@ -35,14 +36,17 @@ class Touches:
         self.noted: defaultdict[str, set[int]] = defaultdict(set)
         """The values of the noted column, by table."""
         self.first_new: dict[str, int] = {}
-        """The id of the first inserted row, by table."""
+        """The lowest id of an inserted row, by table."""
         self.is_complete = True
         """False if any row may have changed."""
 
     def follow(self, conn: Any, table: str) -> None:
         """Prepares SQLAlchemy's connection for a write to a table; to any, if the name is empty."""
+        if conn.info.get(_HAS_ALL):
+            return
+        db = conn.connection.driver_connection
         if _FUNCTION not in conn.info:
-            conn.connection.driver_connection.create_function(_FUNCTION, 3, self._note)
+            db.create_function(_FUNCTION, 3, self._note)
             conn.info[_FUNCTION] = True
         for name in _NOTED.keys() & {table} if table else _NOTED:
             old, new = (f"{_FUNCTION}('{name}', {row}.{_NOTED[name]}" for row in ("old", "new"))
@@ -55,6 +59,8 @@ class Touches:
                     f"create temp trigger if not exists holdfast_{event}_{name} "
                     f"after {event} on main.{name} begin select {calls}; end"
                 )
+        # A rollback removes the triggers that its transaction has created.
+        conn.info[_HAS_ALL] = not table and not db.in_transaction
 
     def clear(self) -> None:
         """Forgets the writes, once a checkpoint has read them."""
@@ -68,4 +74,4 @@ class Touches:
         else:
             self.is_complete = False
         if new_id is not None:
-            self.first_new.setdefault(table, new_id)
+            self.first_new[table] = min(new_id, self.first_new.get(table, new_id))

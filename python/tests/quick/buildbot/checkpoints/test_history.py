@@ -90,6 +90,15 @@ def test_requests_that_another_program_has_ended_do_not_return(site, monkeypatch
     assert a.replace().sql(OPEN) == [2000]
 
 
+def test_build_creates_no_trigger_for_tables_that_it_does_not_write(site):
+    a = site.start("a")
+    a.database.set_trace_callback(trace := Mock())
+    a.hook("r")
+    assert a.steps == ["job r"]
+    assert "on main.builds " in str(trace.mock_calls)
+    assert "on main.schedulers " not in str(trace.mock_calls)
+
+
 def test_idle_master_reads_nothing_between_audits(site):
     a = start(site, 2, "x", "removed", **QUEUEING)
     assert list(part(a.checkpoint(), "build")) == ["2001"]

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 import sqlalchemy as sa
+from buildbot.db.model import Model
 
 from holdfast.buildbot.separate.checkpoints import records, rows, suspects, tables, touches
 from holdfast.buildbot.separate.checkpoints.journal import part
@@ -46,7 +47,7 @@ class Followed(Database):
     def __init__(self):
         super().__init__()
         self.now, self.tables = LONG_AGO, tables.Tables(self.sql)
-        local = Local(SimpleNamespace(engine=self.engine, reactor=Reactor()))
+        local = self.local = Local(SimpleNamespace(engine=self.engine, reactor=Reactor()))
         local.listen()
         self.reader = Reader(local.touches, {})
         add_pushes(self.query, range(1, 7), "xy", "removed")
@@ -95,6 +96,8 @@ def test_any_writes_are_followed_without_starting_anew(db, monkeypatch, seed):
         "delete from builds where id = 6001",
         "delete from buildrequests where id = 2000",
         "delete from buildsets where id = 6; insert into buildsets (submitted_at) values (1)",
+        "insert into buildsets (submitted_at) values (1); delete from buildsets where id > 5;"
+        "insert into buildsets (submitted_at) values (1)",
         "delete from builders where name = 'x'",
         "update builders set name = 'z' where name = 'x'",
         "replace into builders (name, name_hash) select name, name_hash from builders limit 1",
@@ -121,6 +124,36 @@ def test_audit_finds_what_another_program_has_written(db, statement):
     before = db.read()
     db.query(statement)
     assert db.read() == before != db.check(is_audit=True)
+
+
+def test_sql_that_a_site_gives_to_the_driver_is_followed(db):
+    before, writes = db.read(), db.local.writes
+    with db.engine.begin() as conn:
+        conn.exec_driver_sql("update buildrequests set complete = 1 where id = 2000")
+    assert db.local.writes > writes
+    assert db.check() != before
+
+
+def test_site_can_write_while_it_goes_through_a_query(db):
+    requests, claims = Model.buildrequests, Model.buildrequest_claims
+    unclaimed = sa.select(requests.c.id).where(~sa.exists().where(claims.c.brid == requests.c.id))
+    before = db.read()
+    with db.engine.begin() as conn:
+        for (one,) in conn.execute(unclaimed):
+            conn.execute(requests.update().where(requests.c.id == one).values(priority=1))
+    assert db.query("select count(*) from buildrequests where priority") == [6]
+    assert db.check() != before
+
+
+def test_write_after_a_rollback_is_followed(db):
+    before = db.read()
+    with db.engine.connect() as conn:
+        conn.connection.driver_connection.execute("begin")
+        conn.exec_driver_sql("update buildrequests set priority = 1")
+        conn.rollback()
+    assert db.check() == before
+    db.write("update buildrequests set priority = 2")
+    assert db.check() != before
 
 
 @pytest.mark.parametrize("builds", [2, 3])
