@@ -4,7 +4,7 @@ They are the unfinished work, and what reporters look up about it. The builders,
 and the schedulers need builds, requests, buildsets and changes (:mod:`.entries`).
 
 Only the first read takes all of them. Later ones follow the writes (:mod:`.touches`). An *audit*
-also looks at all open requests, because an operator may change those with another program.
+also looks at all open requests and waiting changes, which another program may have edited.
 """
 
 from __future__ import annotations
@@ -60,9 +60,10 @@ _BUILDERS = f"""select name, id, {_LAST.format("number", "")}, {_LAST.format("id
     {_LAST.format("id", f"and results != {RETRY}")} from builders b where id in ({{}})"""
 _OBJECTS = "select id, name, class_name from objects where name in ({})"
 _STATE = "select objectid, name, value_json from object_state where objectid in ({})"
-_WAITS = """select w.changeid, name, important from scheduler_changes w
-    cross join changes c on c.changeid = w.changeid cross join schedulers on id = schedulerid
-    where w.changeid in ({})"""
+_ALL_WAITS = """select w.changeid, name, important from scheduler_changes w
+    cross join changes c on c.changeid = w.changeid cross join schedulers on id = schedulerid"""
+_WAITS = _ALL_WAITS + " where w.changeid in ({})"
+_WAITS_COUNT = f"select count(*), count(nullif(important, 0)) from ({_ALL_WAITS})"
 _PAUSED = "select id, name, pause_reason from workers where paused and id in ({})"
 _EVERYTHING = {
     "builders": "select id from builders",
@@ -112,6 +113,8 @@ class Reader:
         self._debts: Debts | None = None
         self._builders: dict[int, str] = {}
         self._open: dict[int, _Open] = {}
+        self._waits: dict[int, list[int]] = {}
+        """By change: whether it is important, for each scheduler that it waits for."""
         self._paused: dict[int, tuple[str, str | None]] = {}
 
     def read(self, tables: Tables, debts: Debts, now: float, *, is_audit: bool) -> None:
@@ -131,6 +134,8 @@ class Reader:
         if is_audit or debts != self._debts or noted["objects"] or noted["object_state"]:
             self._read_schedulers(tables, debts)
         self._read_waits(tables, noted["scheduler_changes"])
+        if is_audit:
+            self._read_waits(tables, self._audit_waits(tables))
         self._read_switches(tables)
         self._read_needed(tables, noted["builds"], bsids)
         self.entries.put("tops", tops)
@@ -166,7 +171,8 @@ class Reader:
 
     def _start_anew(self, tables: Tables) -> None:
         self.entries.clear()
-        self._builders, self._open, self._paused, self._debts = {}, {}, {}, None
+        self._builders, self._open, self._waits, self._paused = {}, {}, {}, {}
+        self._debts = None
         for table, query in _EVERYTHING.items():
             self._touches.noted[table] = {one for (one,) in tables.run(query)}
 
@@ -177,6 +183,13 @@ class Reader:
         for bsid, one in self._open.items():
             if one.requests != waiting[bsid] or now >= one.idle_at:
                 yield bsid
+
+    def _audit_waits(self, tables: Tables) -> set[int]:
+        """Returns all waiting changes, old and new, if their counts have changed unnoticed."""
+        flags = [one for its in self._waits.values() for one in its]
+        if tables.run(_WAITS_COUNT) == [(len(flags), sum(map(bool, flags)))]:
+            return set()
+        return {*self._waits, *(one for (one,) in tables.run(_EVERYTHING["scheduler_changes"]))}
 
     def _read_open(self, tables: Tables, bsids: list[int], now: float) -> None:
         builds, idle_at = {}, {}
@@ -239,6 +252,10 @@ class Reader:
         for changeid, scheduler, important in tables.among(_WAITS, changeids):
             found.setdefault(changeid, {})[scheduler] = important
         for changeid in changeids:
+            if changeid in found:
+                self._waits[changeid] = list(found[changeid].values())
+            else:
+                self._waits.pop(changeid, None)
             needs = [f"change/{changeid}"] if changeid in found else []
             self.entries.put(f"waits/{changeid}", found.get(changeid), needs)
 

@@ -126,6 +126,34 @@ def test_audit_finds_what_another_program_has_written(db, statement):
     assert db.read() == before != db.check(is_audit=True)
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "delete from scheduler_changes where changeid = 1",
+        "delete from scheduler_changes where schedulerid = 2",
+        "delete from schedulers where id = 2",
+        "update scheduler_changes set important = 0 where schedulerid = 2",
+        "insert into scheduler_changes values (1, 3, 0)",
+    ],
+)
+def test_audit_finds_the_waiting_changes_that_another_program_has_changed(db, statement):
+    db.write("insert into schedulers values (2, 't', 't', 1)")
+    db.write("insert into scheduler_changes values (1, 1, 1), (1, 2, 1), (2, 2, 1)")
+    before = db.read()
+    db.query(statement)
+    # The test has only one connection, which has the triggers by now.
+    db.local.touches.clear()
+    assert db.read() == before != db.check(is_audit=True)
+
+
+def test_audit_reads_no_unchanged_waiting_change(db):
+    db.write("insert into scheduler_changes values (1, 1, 1), (1, 2, 0), (1, 99, 1), (9, 1, 1)")
+    db.read(), db.write("delete from scheduler_changes where changeid = 1"), db.read()
+    db.sql.set_trace_callback(trace := Mock())
+    db.read(is_audit=True)
+    assert "w.changeid in" not in str(trace.mock_calls)
+
+
 def test_sql_that_a_site_gives_to_the_driver_is_followed(db):
     before, writes = db.read(), db.local.writes
     with db.engine.begin() as conn:
