@@ -2,6 +2,7 @@
 //!
 //! A *leftover* is a process of the command that outlives the command itself.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -44,8 +45,8 @@ pub(super) struct Ending {
     notice: Duration,
     /// When the grant expires.
     pub(super) until: Duration,
-    /// When a stop that the holder has ordered turns into a kill.
-    pub(super) kill_at: Option<Duration>,
+    /// A stop that the holder has ordered: from the last moment for SIGTERM to all processes, to the kill.
+    ordered: Option<Range<Duration>>,
     /// The command's exit code, and when it ended.
     pub(super) exit: Option<(u8, Duration)>,
     /// Whether the grant has come close to its expiry. A late renewal does not undo that.
@@ -75,7 +76,7 @@ impl Ending {
             rules,
             notice,
             until,
-            kill_at: None,
+            ordered: None,
             exit: None,
             is_lost: false,
             is_told_to_stop: false,
@@ -88,18 +89,27 @@ impl Ending {
         self.has_hung_up |= signal == Signal::HUP;
     }
 
+    /// Orders a stop that ends with a kill at `at`. At first only the command gets SIGTERM, so that it can stop its
+    /// children in its own order. A shell may not pass that on, so the other processes get a notice before the kill.
+    pub(super) fn order(&mut self, now: Duration, at: Duration) {
+        let earlier = self.end_of_leftovers().filter(|_| self.ordered.is_none());
+        let at = earlier.map_or(at, |earlier| earlier.min(at));
+        self.ordered = Some(at - self.notice.min(at.saturating_sub(now) / 2)..at);
+    }
+
     /// Whether anybody has asked the command to end.
     pub(super) fn is_asked(&self) -> bool {
-        self.is_lost || self.is_told_to_stop || self.kill_at.is_some()
+        self.is_lost || self.is_told_to_stop || self.ordered.is_some()
     }
 
     /// After the command's end, [`Phase::Run`] means that its leftovers stay.
     pub(super) fn phase(&mut self, now: Duration) -> Phase {
         let of_grant = Phase::at(now, self.until, self.notice);
         self.is_lost |= of_grant != Phase::Run;
-        of_grant.max(match self.kill_at.or_else(|| self.end_of_leftovers()) {
-            Some(at) if now >= at => Phase::Kill,
-            Some(_) if self.exit.is_some() => Phase::Terminate,
+        let stop = self.ordered.clone().or_else(|| self.end_of_leftovers().map(|at| at..at));
+        of_grant.max(match stop {
+            Some(stop) if now >= stop.end => Phase::Kill,
+            Some(stop) if now >= stop.start || self.exit.is_some() => Phase::Terminate,
             _ => Phase::Run,
         })
     }
@@ -131,6 +141,11 @@ mod tests {
         Ending { exit: code.map(|code| (code, Duration::ZERO)), ..ending }
     }
 
+    fn ordered(mut ending: Ending, kill_at: u64) -> Ending {
+        ending.order(Duration::ZERO, seconds(kill_at));
+        ending
+    }
+
     /// The first second with SIGTERM or SIGKILL for all processes, and the first with SIGKILL.
     fn times(mut ending: Ending) -> Option<(u64, u64)> {
         let phases: Vec<_> = (0..1000).map(|at| (at, ending.phase(seconds(at)))).collect();
@@ -157,10 +172,20 @@ mod tests {
     #[test]
     fn no_stop_outlasts_the_lease_or_the_time_that_was_ordered() {
         let stopped = |code| ending(Rules::Rejoin, &[Signal::TERM], code);
-        let (until, kill_at) = (seconds(10), Some(seconds(200)));
+        let until = seconds(10);
         assert_eq!(times(Ending { until, ..stopped(Some(143)) }), Some((0, 10)));
-        assert_eq!(times(Ending { until, kill_at, ..stopped(None) }), Some((7, 10)));
-        assert_eq!(times(Ending { kill_at, ..stopped(None) }), Some((200, 200)));
-        assert_eq!(times(Ending { kill_at, ..stopped(Some(143)) }), Some((0, 200)));
+        assert_eq!(times(ordered(Ending { until, ..stopped(None) }, 200)), Some((7, 10)));
+        let mut ending = ordered(stopped(None), 200);
+        ending.exit = Some((143, Duration::ZERO));
+        assert_eq!(times(ending), Some((0, 200)));
+    }
+
+    // guarantee: commands-run-only-as-owners
+    #[test]
+    fn an_ordered_stop_warns_all_processes_and_prolongs_no_crash() {
+        let running = || ending(Rules::Rejoin, &[], None);
+        assert_eq!(times(ordered(running(), 200)), Some((197, 200)));
+        assert_eq!(times(ordered(running(), 4)), Some((2, 4)));
+        assert_eq!(times(ordered(ending(Rules::Rejoin, &[], Some(1)), 200)), Some((0, 2)));
     }
 }

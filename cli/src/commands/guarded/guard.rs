@@ -121,7 +121,8 @@ impl Watched<'_> {
                 _ if !has_children => break,
                 Phase::Run if has_ended => break,
                 Phase::Terminate if !summary.has_terminated => {
-                    self.descendants.send(Signal::TERM)?;
+                    let is_spared = self.is_terminated && !has_ended && !self.ending.is_lost;
+                    self.descendants.send(Signal::TERM, is_spared.then_some(self.command))?;
                     summary.has_terminated = true;
                 }
                 Phase::Run | Phase::Terminate => {}
@@ -160,7 +161,7 @@ impl Watched<'_> {
                 }
             }
             News::Stop(at) => {
-                self.ending.kill_at = Some(at);
+                self.ending.order(now(), at);
                 if !self.is_terminated {
                     self.pass_on(Signal::TERM);
                 }

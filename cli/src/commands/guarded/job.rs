@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use holdfast_client::{Error, LeaseHolder, MoveListener};
-use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::check::Check;
@@ -188,8 +187,8 @@ impl Job<'_> {
         let summary = loop {
             tokio::select! {
                 Caught { signal, is_typed } = signals.next() => {
-                    // A daemon may fail its check while it stops. SIGQUIT only makes some print their threads.
-                    is_checking &= ![Signal::TERM, Signal::INT].contains(&signal);
+                    // A daemon may fail its check while it stops.
+                    is_checking &= !signals.is_told_to_stop();
                     guard.socket.tell(&News::Signal { number: signal.as_raw(), is_typed });
                 }
                 report = guard.socket.next() => match report {

@@ -76,7 +76,7 @@ impl Descendants {
         let mut forbidden_rounds = 0;
         while reap(|_, _| ())? {
             self.chase();
-            let found = self.send(Signal::KILL)?;
+            let found = self.send(Signal::KILL, None)?;
             // Children remain. If the scan finds none of the command's, assume that they are strangers, and stop. But
             // if there never were strangers, keep waiting, because the scan can miss a process of the command.
             if found.is_empty() && !self.strangers.is_empty() {
@@ -93,9 +93,10 @@ impl Descendants {
         Ok(Vec::new())
     }
 
-    /// Sends the signal once to each of the command's processes, and returns them.
-    pub(super) fn send(&self, signal: Signal) -> io::Result<Vec<Pid>> {
-        let (ours, others) = self.search()?;
+    /// Sends the signal once to each of the command's processes but `spared`, and returns them.
+    pub(super) fn send(&self, signal: Signal, spared: Option<Pid>) -> io::Result<Vec<Pid>> {
+        let (mut ours, mut others) = self.search()?;
+        others.extend(ours.extract_if(.., |it| it.pid == Pid::as_raw(spared)));
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
         // Exclude group 1: kill(2) takes a group as a negated id, and -1 means every process.
         groups.retain(|group| *group > 1 && *group != self.callers_group);

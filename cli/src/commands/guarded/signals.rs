@@ -92,7 +92,7 @@ impl Signals {
         self.has_seen_ctrl_c
     }
 
-    /// Whether a signal has asked this process to end.
+    /// Whether a signal has surely asked this process to end.
     pub(crate) fn is_told_to_stop(&self) -> bool {
         self.is_told_to_stop
     }
@@ -112,7 +112,8 @@ impl Signals {
         let signal = Signal::from_named_raw(info.si_signo)?;
         let is_typed = children::is_typed(signal, info.si_code);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
-        self.is_told_to_stop |= STOPPING.contains(&signal);
+        // SIGQUIT only makes some daemons print their threads.
+        self.is_told_to_stop |= [Signal::TERM, Signal::INT].contains(&signal);
         Some(Caught { signal, is_typed })
     }
 }
