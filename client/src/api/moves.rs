@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
-use super::change_sources::ChangeSources;
+use super::change_sources::{ChangeSources, Claimant};
 use crate::base::{Error, millis};
 use crate::engine::{Client, numbered};
 
@@ -61,6 +61,27 @@ impl ChangeSources {
         let request =
             proto::GetMoveRequest { read: None, namespace, changesource_id, lease_id, token };
         Ok(Some(Move { client, request }))
+    }
+
+    /// Whether a move has asked the owner of this claim to release it. Linearizable.
+    ///
+    /// # Errors
+    /// The common read errors (see `Client`).
+    pub async fn is_moving(&self, change_source: i64, owner: &Claimant) -> Result<bool, Error> {
+        let Some(lease_id) = owner.lease else { return Ok(false) };
+        let request = proto::GetMoveRequest {
+            read: None,
+            namespace: self.client.namespace().to_owned(),
+            changesource_id: change_source,
+            lease_id,
+            token: owner.token,
+        };
+        match (Move { client: self.client.clone(), request }).stage().await {
+            Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
+                Ok(false)
+            }
+            stage => Ok(stage? == MoveStage::Stopping),
+        }
     }
 }
 

@@ -66,6 +66,9 @@ pub(super) async fn run(connection: &Connection, args: &MoveArgs, output: Output
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
         if let Some(owner) = owner.filter(|owner| owner.master_name == *master) {
+            if connection.call(sources.is_moving(source.id, owner)).await? {
+                return Err(leaving(name, master));
+            }
             let did = if has_moved { "moved" } else { "unchanged" };
             say_granted(output, did, name, master, owner.token);
             return Ok(());
@@ -214,6 +217,12 @@ fn not_waiting(source: &ChangeSource, queue: &[Master], master: &str) -> Failure
             shell::command("changesource claim", &[name], &[&shell::option("--as", master)]),
         )),
     }
+}
+
+fn leaving(name: &str, master: &str) -> Failure {
+    Failure::new(Code::NotWaiting, format!("{name} is being moved away from {master}"))
+        .cause("its command is stopping for an earlier move, which cannot be taken back")
+        .help(format!("repeat this move when {master} stands by again"))
 }
 
 fn overtaken(source: &ChangeSource, master: &str) -> Failure {

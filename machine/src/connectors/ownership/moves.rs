@@ -52,7 +52,7 @@ pub enum Reply {
 /// How far a move has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The old claim still exists.
+    /// The old claim still exists, and its owner has been asked to release it.
     Stopping,
     /// The old claim has ended, and the target has not confirmed the new one.
     Starting,
@@ -148,7 +148,7 @@ pub fn progress(
     let new_token = last.filter(|it| it.target == target).and_then(|it| it.new_token);
     let stage = match (new_token, source.claimant) {
         (Some(token), _) => Stage::Done(token),
-        (None, Some(owner)) if owner.token == from.token => Stage::Stopping,
+        (None, Some(owner)) if owner.token == from.token && last.is_some() => Stage::Stopping,
         (None, Some(owner)) if owner.lease == Some(target) => match CONFIRMED.get(view, target)? {
             Some(confirmed) if confirmed != owner.token => Stage::Starting,
             _ => Stage::Done(owner.token),
