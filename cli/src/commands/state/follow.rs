@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::source::Source;
 use crate::cluster::Connection;
-use crate::output::{Code, Exit, Format, Outcome, Output, bytes_json, bytes_line};
+use crate::output::{Exit, Format, Outcome, Output, bytes_json, bytes_line};
 use crate::words::ObjectName;
 
 /// How often an object that does not exist yet is looked up.
@@ -22,15 +22,7 @@ pub(super) async fn run(
 ) -> Outcome<Exit> {
     // Scripts read JSON from this command for days, and their logs should say why nothing arrives.
     let notes = Output { format: Format::Text };
-    let id = match Source::cluster(connection, false).existing(object).await {
-        Err(failure)
-            if failure.code == Code::Absent && after.is_none_or(|it| it.trim().is_empty()) =>
-        {
-            notes.note(&format!("waiting for object {object}"));
-            created(connection, object).await?
-        }
-        found => found?,
-    };
+    let id = found(connection, object, after, notes).await?;
     let mut follower = connection.client.state().follow(id, after);
     let error = loop {
         let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
@@ -44,15 +36,28 @@ pub(super) async fn run(
     Err(if is_of_cursor { failure.help(START_AGAIN) } else { failure })
 }
 
-/// Waits until the object exists, and returns its id.
-async fn created(connection: &Connection, object: &ObjectName) -> Outcome<i64> {
+/// Returns the object's id. Waits for the cluster, and without a cursor also for the object.
+async fn found(
+    connection: &Connection,
+    object: &ObjectName,
+    after: Option<&str>,
+    notes: Output,
+) -> Outcome<i64> {
+    let (state, mut was_down) = (connection.client.state(), None);
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        match connection.client.state().find_object_id(&object.name, &object.class).await {
+        let (is_down, awaited) = match state.find_object_id(&object.name, &object.class).await {
             Ok(Some(id)) => return Ok(id),
-            Ok(None) | Err(Error::Unavailable { .. }) => {}
+            Ok(None) if after.is_some_and(|it| !it.trim().is_empty()) => {
+                return Source::cluster(connection, false).existing(object).await;
+            }
+            Ok(None) => (false, format!("object {object}")),
+            Err(error @ Error::Unavailable { .. }) => (true, format!("the cluster: {error}")),
             Err(error) => return Err(connection.explain(&error).await),
+        };
+        if was_down.replace(is_down) != Some(is_down) {
+            notes.note(&format!("waiting for {awaited}"));
         }
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
 use super::{remove, watch};
-use crate::cluster::Connection;
+use crate::cluster::{CallArgs, Connection};
 use crate::output::long_list::LongList;
 use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
 use crate::words::ObjectName;
@@ -47,7 +47,10 @@ pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
     {
         return read(&Source::backup(backup, &args.call, output).await?, &args.verb, output).await;
     }
-    let connection = Connection::open(&args.call, output).await?;
+    // With a timeout, the connection does not require a node to listen yet.
+    let follows = matches!(args.verb, StateVerb::Follow { .. });
+    let timeout = args.call.timeout.or(follows.then(|| args.call.timeout()));
+    let connection = Connection::open(&CallArgs { timeout, ..args.call.clone() }, output).await?;
     let done = carry_out(&connection, &args.verb, output).await;
     connection.close().await;
     done
