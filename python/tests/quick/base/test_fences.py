@@ -40,7 +40,7 @@ VARIABLES = {
     "usevar": lambda store, key: changed(store.usevar(key)).commit(),
     "using": commit_collection,
     "set": lambda store, key: store.set(key, changed(Store(store.client).usevar(key))),
-    "set_values": lambda store, key: store.set_values({key: changed(store.usevar(key))}),
+    "set_values": lambda it, key: Store(it.client).set_values({key: changed(it.usevar(key))}),
     "delete": lambda store, key: store.delete(key),
     "prepare": lambda store, key: store.prepare(Plan().delete(key)).commit(),
     "transact": lambda store, key: store.transact(lambda it: it.put(key, 2)),
@@ -98,6 +98,9 @@ def test_a_view_never_drops_its_fence(client, object_id, fences):
     stale, live = fences
     with pytest.raises(BadRequest, match="another"):
         client.state.with_fence(stale).set(object_id, "key", b"1", fence=live)
+    copies = {key: Store(client).with_fence(it).usevar(key) for key, it in zip("ab", fences)}
+    with pytest.raises(BadRequest, match="several"):
+        Store(client).set_values(copies)
     with pytest.raises(BadRequest, match="import"):
         client.state.with_fence(live).import_rows([])
     with pytest.raises(TypeError):
