@@ -96,6 +96,13 @@ def test_record_has_only_the_entries_that_have_changed(stored):
     assert wait(stored.records)[-1].content()["put"] == {"other": 1}
 
 
+def test_entry_may_come_and_go_between_two_records(stored):
+    writer = Journal(stored)
+    write(writer, {"same": 1})
+    wait(writer.write, {"same": "1"}, None, {"passing"})
+    assert read(stored) == {"same": 1}
+
+
 def test_every_write_carries_the_fence(stored, client):
     stale, writer = Fence(client.changesources.find_id("role"), 1), Journal(stored)
     for call, *arguments in ([writer.write, {"a": "1"}], [writer.sweep], [writer.prove]):

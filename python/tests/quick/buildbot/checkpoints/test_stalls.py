@@ -168,6 +168,18 @@ def test_scheduler_is_exempt(site, case):
     assert (a.role == "standby") is (case == "standby")
 
 
+@pytest.mark.parametrize("is_running", [True, False])
+def test_check_that_hangs_is_reported_and_not_piled_up(site, monkeypatch, is_running):
+    a, reads = site.start("a"), []
+    checks = stalls.Stalls(a.master, lambda: True)
+    checks.watch_reporters(lambda: reads.append(1) or defer.Deferred())
+    with monkeypatch.context() as patch:
+        patch.setattr(a.master, "running", is_running)
+        for _ in range(LONG_S):
+            site.run(checks._round())
+    assert (len(reads), len(checks.warnings())) == (is_running, is_running)
+
+
 def test_time_starts_anew_after_an_outage(site):
     a = site.start("a")
     change_lock(a).acquire()

@@ -59,6 +59,11 @@ def test_callers_share_the_first_write_that_begins_after_their_calls(site, a):
     assert (calls, a.checkpoint()["work"]) == ([[None]] * 3, 3)
 
 
+def test_unchanged_checkpoint_is_not_sent_again(a):
+    write(a, 1), a.link.calls.clear()
+    assert (write(a, 1), a.link.calls) == ([None], [])
+
+
 def test_nothing_is_sent_after_the_claim_has_ended(site, a):
     a.cut(), a.reconnect(), a.link.calls.clear()
     assert not a.tenure.has_claim
