@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use holdfast_client::State;
 use holdfast_cluster_tests::{
-    Child, Cluster, LONG_TTL, Options, holder, is_full, millis, report, scale,
+    Child, Cluster, HANG, LONG_TTL, Options, holder, is_full, millis, report, scale, wait_for,
 };
 use tokio::task::JoinSet;
 
@@ -54,7 +54,8 @@ async fn consumers_get_every_item_in_order() -> anyhow::Result<()> {
         let write = async {
             for item in first..first + each {
                 let create = async || state.create(object, &item.to_string(), "1").await.ok();
-                cluster.wait("the item is recorded", create).await?;
+                // `Cluster::wait` would take a node that the roll is stopping for one that has ended by itself.
+                wait_for("the item is recorded", HANG, create).await?;
                 tokio::time::sleep(millis(10)).await;
             }
             anyhow::Ok(())
