@@ -1,9 +1,10 @@
-"""A client gets around its only endpoint, if that node is cut off from its peers."""
+"""The client and the command get around their only endpoint, if it is cut off from its peers."""
 
 # guarantee: one-endpoint-is-enough
 
 from __future__ import annotations
 
+import time
 from functools import partial
 
 from holdfast import Client
@@ -22,3 +23,6 @@ def test_first_write_does_not_wait_for_its_deadline() -> None:
         with Client(endpoints[2], deadline=4 * bound(5)) as client:
             request = GetObjectIdRequest(name="a", class_name="b")
             assert client.engine.write(calls.GET_OBJECT_ID, request).result(bound(5)).object_id
+        began, limit = time.monotonic(), f"{4 * bound(5):.0f}s"
+        holdfast("state", "set", "a", "b", "1", "--endpoints", endpoints[2], "--timeout", limit)
+        assert time.monotonic() - began < bound(5)
