@@ -7,6 +7,9 @@ use crate::runtime::{self, Instant, locked};
 
 /// The least number of bytes that counts as movement. Pings alone need minutes for it.
 pub(crate) const STEP_BYTES: u64 = 16 << 10;
+/// How often a transfer that keeps breaking starts again. A firewall may reset only the sender's end, and the other end
+/// then stays open until a ping fails. Quicker attempts would use up the receiver's limit on connections.
+pub(crate) const RESTART_EVERY: Duration = Duration::from_secs(1);
 
 /// The number of bytes, and when they last completed a step. Clones share the count.
 #[derive(Clone, Debug, Default)]

@@ -19,7 +19,7 @@ use super::leadership::{Lead, Leader};
 use super::propose::{Attempt, Failed, NotProposed};
 use super::quota::NoRoom;
 use crate::monitoring::words::millis;
-use crate::raft::meter::Meter;
+use crate::raft::meter::{Meter, RESTART_EVERY};
 use crate::raft::network::{ForwardStream, Link, Peers};
 use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
@@ -109,6 +109,8 @@ struct OpenStream {
 async fn run(peers: Peers, mut lead: watch::Receiver<Lead>, mut queue: mpsc::Receiver<Outgoing>) {
     let mut stream: Option<OpenStream> = None;
     let mut next_id = 0_u64;
+    // The leader and the time of the last attempt to open a stream for large writes.
+    let mut last_opened: Option<(u64, Instant)> = None;
     loop {
         let step = match &mut stream {
             None => Step::Send(queue.recv().await),
@@ -121,6 +123,15 @@ async fn run(peers: Peers, mut lead: watch::Receiver<Lead>, mut queue: mpsc::Rec
             Step::Send(None) => return,
             Step::Send(Some(outgoing)) => {
                 next_id += 1;
+                if stream.is_none() && is_large(&outgoing.request) {
+                    if let Some((leader, at)) = last_opened.filter(|it| it.0 == outgoing.leader) {
+                        runtime::until(at + RESTART_EVERY, replaced(&mut lead, leader)).await;
+                    }
+                    // An abandoned request opens nothing, and must not delay the next one.
+                    if !outgoing.owed.answer.is_closed() {
+                        last_opened = Some((outgoing.leader, runtime::now()));
+                    }
+                }
                 send(&peers, &mut lead, &mut stream, next_id, outgoing).await;
             }
             Step::Answer(Ok(response)) => {

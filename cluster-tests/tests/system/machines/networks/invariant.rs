@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::{bound, is_timed, millis, timed};
 use tokio::time::{sleep, timeout};
 
-use super::acts::write_small;
+use super::acts::{Act, write_small};
 use super::bed::{Bed, VOTERS};
 use super::faults::Fault;
 
@@ -60,11 +60,13 @@ pub(super) async fn check(bed: &mut Bed<'_>) -> anyhow::Result<String> {
     };
     bed.router.check()?;
     bed.site.machines().iter().try_for_each(|machine| machine.check().map(drop))?;
-    for machine in bed.site.machines() {
-        let log = machine.log()?;
-        let mut standstills = log.lines().filter(|it| it.contains("entries reach no majority"));
-        ensure!(standstills.all(names_a_link), "{machine} logs a standstill without a link");
-    }
+    let logs = bed.site.machines().iter().map(|it| it.log()).collect::<Result<String, _>>()?;
+    let standstills: Vec<&str> =
+        logs.lines().filter(|it| it.contains("entries reach no majority")).collect();
+    ensure!(standstills.iter().all(|it| names_a_link(it)), "no link in one of {standstills:?}");
+    ensure!(!logs.contains("connections are open (the limit)"), "attempts have filled a peer port");
+    let must_stand_still = cell.act == Act::Write && !cell.has_sound_majority();
+    ensure!(!must_stand_still || !standstills.is_empty(), "no node has logged the standstill");
     let took = seen.acted.get().context("the act has ended")? - seen.began;
     let pause = seen.longest_pause.get();
     let figures = format!("longest pause {pause:.1?}, act {took:.1?}, {terms} new terms");

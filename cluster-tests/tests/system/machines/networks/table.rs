@@ -96,6 +96,8 @@ impl Cell {
         match (self.fault, self.place, self.act) {
             (_, _, MoveLead | KillLeader | Restart) => None,
             (_, Follower | Client, _) => Some(0),
+            // A new leader may commit small writes before the large one comes again. Its wait then does not double.
+            (Resets, Everywhere, _) => Some(6),
             (Mtu(_) | Resets, _, _) => Some(3),
             // These hold up heartbeats for longer than an election timeout.
             (LostState | DeepQueue, _, _) => None,
