@@ -112,6 +112,11 @@ impl Etcd {
         self.nodes.iter().map(Child::id).collect()
     }
 
+    pub(crate) fn urls(&self) -> Vec<String> {
+        let address = |it: &Endpoint| Some(format!("http://{}", it.uri().authority()?));
+        self.endpoints.iter().filter_map(address).collect()
+    }
+
     /// Creates a client that sends its calls to the node with index `node`.
     pub(crate) fn client(&self, node: usize) -> Client {
         Client::new(&self.endpoints, node)

@@ -11,6 +11,7 @@ mod etcd;
 mod figure;
 mod idle;
 mod load;
+mod masters;
 mod rates;
 mod system;
 
@@ -21,6 +22,7 @@ use holdfast_cluster_tests::Options;
 
 use figure::{Figure, median, show_ratios};
 use load::MILLION;
+use masters::Event;
 use rates::{Clients, Workload};
 use system::System;
 
@@ -32,6 +34,8 @@ enum Kind {
     Lock,
     Idle,
     Frozen,
+    /// The failover of a script master.
+    Master(Event),
     /// A bulk load. It has one round, like the next four, because it changes the cluster for good.
     Load,
     /// Loads this many keys. `Updates` and `Restart` follow on the same clusters.
@@ -51,7 +55,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 27] = [
+const ROWS: [Row; 32] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
@@ -59,6 +63,11 @@ const ROWS: [Row; 27] = [
     ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(16))),
     ("idle", "three idle nodes", Kind::Idle),
     ("frozen", "leader frozen", Kind::Frozen),
+    ("masters", "master killed", Kind::Master(Event::Kill)),
+    ("masters", "master killed, with grace", Kind::Master(Event::KillWithGrace)),
+    ("masters", "master frozen", Kind::Master(Event::Freeze)),
+    ("masters", "master stopped", Kind::Master(Event::Terminate)),
+    ("masters", "source moved", Kind::Master(Event::Move)),
     ("put", "put", Kind::Rate(Workload::Put, Clients::apart(1))),
     ("put", "put", Kind::Rate(Workload::Put, Clients::apart(16))),
     ("put", "put", Kind::Rate(Workload::Put, Clients::apart(64))),
@@ -110,7 +119,7 @@ async fn main() -> anyhow::Result<()> {
             }
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
-            Kind::Updates(_) | Kind::Restart => title.to_owned(),
+            Kind::Updates(_) | Kind::Restart | Kind::Master(_) => title.to_owned(),
         };
         eprintln!("bench: {title}");
         run(&plan, &title, kind).await.with_context(|| title.clone())?;
@@ -210,6 +219,7 @@ async fn measure(
         Kind::Lock => delays::hand_over(system, duration).await,
         Kind::Idle => idle::cost(system, duration).await,
         Kind::Frozen => delays::freeze(system).await,
+        Kind::Master(event) => masters::fail_over(system, event).await,
         Kind::Load => load::million(system).await,
         Kind::Keys(keys) => load::parallel(system, keys).await,
         Kind::Updates(keys) => load::updates(system, keys, round, duration).await,

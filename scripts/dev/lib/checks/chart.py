@@ -15,7 +15,7 @@ _NUMBER = re.compile(r"\d+(?:\.\d+)?")
 _LINE = re.compile(r"^\| (.+) \| (.+) \| (\d.*) \| (.+) \| (.+) \|$", re.MULTILINE)
 _LEFT_OUT = re.compile(
     "on 16 connections|keys, disk space$|CPU time|other watches|(16|256) clients|RSS"
-    "|100,000 keys|from the new leader|new client|burst"
+    "|100,000 keys|from the new leader|new client|burst|at once|with grace|source moved"
 )
 """Variants of other rows, which would make the chart too long to read."""
 
