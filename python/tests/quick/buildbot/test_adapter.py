@@ -18,7 +18,7 @@ ADAPTER = Path(adapter.__file__).parent
 INSIDE = sorted(ADAPTER.glob("*.py"))
 OUTSIDE = sorted(set(ADAPTER.parent.rglob("*.py")) - set(INSIDE))
 PRIVATE = re.compile(r"_[a-zA-Z]\w*")
-OF_PYTHON = {"_exit", "_current_frames", "_replace", "_asdict", "_fields"}
+OF_PYTHON = {"_exit", "_current_frames", "_getframe", "_replace", "_asdict", "_fields"}
 """These belong to ``os``, ``sys`` and named tuples."""
 OTHERS = ("buildbot", "buildbot_worker", "twisted", "sqlalchemy")
 
