@@ -23,13 +23,15 @@ checks() { "${PYTHON:-python3}" scripts/dev/lib/run_checks.py "$@"; }
 # The CPU time leaves out processes that nothing waits for, such as daemons.
 # It succeeds even if the command fails, so that one run shows all failures: see all_passed.
 phase() {
-  local name=$1 began=$SECONDS status=0 user system TIMEFORMAT='%3U %3S'
+  # The command sees these variables in place of its own, so none may share a name with one of rust.bash.
+  local name=$1 began=$SECONDS status=0 TIMEFORMAT='%3U %3S'
   shift
   echo "== $name"
   { time "$@" 2>&1 | tee -a "$HOLDFAST_RUN/$name.log" 2>&1; } 2>"$HOLDFAST_RUN/$name.cpu" || status=$?
   # Without the locale's decimal mark, these are milliseconds. The shell may have reported a signal before them.
-  read -r user system < <(tail -n 1 "$HOLDFAST_RUN/$name.cpu" | tr -cd '0-9 \n')
-  local cpu=$(((10#$user + 10#$system) / 1000))
+  local user_ms kernel_ms
+  read -r user_ms kernel_ms < <(tail -n 1 "$HOLDFAST_RUN/$name.cpu" | tr -cd '0-9 \n')
+  local cpu=$(((10#$user_ms + 10#$kernel_ms) / 1000))
   printf '%s\t%s\t%s\t%s\n' "$name" $((SECONDS - began)) "$cpu" "$status" >>"$HOLDFAST_RUN/phases"
 }
 
