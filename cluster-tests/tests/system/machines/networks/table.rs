@@ -59,6 +59,9 @@ pub(super) fn all_cells() -> Vec<Cell> {
         cells.push(cell(fault, Everywhere, Forward, kilobytes));
         cells.push(cell(fault, Follower, Snapshot, 2 * kilobytes));
         cells.push(cell(fault, Client, Write, kilobytes));
+    }
+    // A deep queue causes elections, after which an old node may lead. So it has no such cell.
+    for (fault, kilobytes) in [(SlowLink, 8000), (FarAndLossy, 1000)] {
         cells.push(Cell { has_old_followers: true, ..cell(fault, Everywhere, Write, kilobytes) });
     }
     for fault in [Mtu(1280), Resets, LostState] {
