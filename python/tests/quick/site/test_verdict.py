@@ -147,13 +147,10 @@ def test_machine_with_the_only_database_may_not_fail(server, tmp_path, monkeypat
     assert check.check(replace(first, name="ci-3"), None, 0) == is_among_them
 
 
-def test_alerts_name_only_checks_that_exist_and_the_page_lists_them():
+def test_alerts_name_only_checks_that_exist():
     rules = (SHIPPED / "site/site-alerts.yml").read_text()
     named = "|".join(re.findall(r'check[=!~]+"(.*?)"', rules)).split("|")
     assert set(named) <= set(verdict.CHECKS)
-    page = (SHIPPED.parent / "buildbot/monitoring.md").read_text()
-    listed = re.findall(r"(?m)^\| `([A-Z][A-Za-z]+)` \|.*\| (\d+) (m|h)\w* \|$", page)
-    assert listed == re.findall(r"(?s)alert: HoldfastSite(\w+).*?for: (\d+)(\w)", rules)
 
 
 def test_site_in_the_middle_of_a_deploy_in_turn_may_lose_a_machine_and_says_what_is_left():

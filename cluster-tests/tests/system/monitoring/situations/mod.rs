@@ -57,7 +57,7 @@ async fn every_surface_says_what_the_table_says() -> anyhow::Result<()> {
 
     stage.begin(3).await?;
     stage.cluster.kill(2);
-    stage.expect("Dead leader", &all).await?;
+    stage.expect("Dead node", &all).await?;
     let members = stage.cluster.succeed(&["members"])?.stdout;
     let dead = members.lines().find(|line| line.starts_with("n3")).context("n3")?;
     ensure!(dead.split_whitespace().nth(4) == Some("-"), "it has applied something: {members}");
@@ -66,7 +66,7 @@ async fn every_surface_says_what_the_table_says() -> anyhow::Result<()> {
     stage.begin(1).await?;
     let had = stage.cluster.status(2).await?.last_log_index;
     stage.cluster.kill(2);
-    stage.expect("Dead follower", &all).await?;
+    stage.expect("Dead node", &all).await?;
 
     outrun(&stage.cluster, had).await?;
     let narrows = Narrows::before(&stage.cluster, 3).await?;
