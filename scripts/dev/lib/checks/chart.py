@@ -15,9 +15,9 @@ _NUMBER = re.compile(r"\d+(?:\.\d+)?")
 _LINE = re.compile(r"^\| (.+) \| (.+) \| (\d.*) \| (.+) \| (.+) \|$", re.MULTILINE)
 _LEFT_OUT = re.compile(
     "on 16 connections|keys, disk space$|CPU time|other watches|(16|256) clients|RSS"
-    "|100,000 keys|from the new leader|new client|burst|at once|with grace|source moved"
+    "|100,000 keys|from the new leader|new client|burst|at once|source moved|master (killed|frozen)"
 )
-"""Variants of other rows, which would make the chart too long to read."""
+"""Variants of other rows, which would make the chart too long, and waits for a lease's end."""
 
 # The chart's measures, in pixels.
 _WIDTH, _TOP, _ROW = 860, 66, 21
