@@ -27,6 +27,8 @@ struct Stage {
     cluster: Cluster,
     prometheus: Prometheus,
     rows: Vec<Row>,
+    /// The names of the rows that no situation has matched yet.
+    untried: BTreeSet<String>,
     /// The alerts named in the situations table. On a busy machine, other alerts can fire too.
     alerts: BTreeSet<String>,
     /// The length of n1's log when the current situation began.
@@ -77,7 +79,7 @@ async fn every_surface_says_what_the_table_says() -> anyhow::Result<()> {
     stage.begin(1).await?;
     stage.cluster.leave_alone(0).await?;
     stage.expect("No quorum", &all).await?;
-    ensure!(stage.rows.is_empty(), "situations that were not tried: {:?}", stage.rows);
+    ensure!(stage.untried.is_empty(), "situations that were not tried: {:?}", stage.untried);
     stage.cluster.finish().await
 }
 
@@ -118,7 +120,8 @@ impl Stage {
         let rows = table::rows()?;
         let names = rows.iter().flat_map(|row| row.alerts.texts());
         let alerts = names.map(|alert| name_of(&alert).to_owned()).collect();
-        Ok(Stage { cluster, prometheus, rows, alerts, log_begin: 0 })
+        let untried = rows.iter().map(|row| row.name.clone()).collect();
+        Ok(Stage { cluster, prometheus, rows, untried, alerts, log_begin: 0 })
     }
 
     /// Waits until the cluster is healthy under this leader, and n1 has logged the end of each problem.
@@ -140,8 +143,9 @@ impl Stage {
 
     /// Waits until `status`, `/readyz`, the alerts, the log and `doctor` all match the table row `name` at once.
     async fn expect(&mut self, name: &str, endpoints: &str) -> anyhow::Result<()> {
-        let index = self.rows.iter().position(|row| row.name == name);
-        let row = self.rows.remove(index.with_context(|| format!("no row {name}"))?);
+        self.untried.remove(name);
+        let row = self.rows.iter().find(|row| row.name == name);
+        let row = row.with_context(|| format!("no row {name}"))?;
         until(name, async || {
             self.cluster.check()?;
             self.check_alerts(&row.alerts).await?;
