@@ -145,6 +145,12 @@ fn nodes_of_0_8_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("0.8.0", async |site, old| replace(site, 3, old).await)
 }
 
+// guarantee: old-data-opens
+#[test]
+fn nodes_of_0_9_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.9.0", async |site, old| replace(site, 3, old).await)
+}
+
 fn replaced_with_a_step_back(
     release: &str,
     go_back: impl AsyncFn(&Site, &Path) -> anyhow::Result<()> + Send + Sync,
