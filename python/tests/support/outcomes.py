@@ -1,12 +1,11 @@
-"""A pytest plug-in: no skip is silent, and failures are listed for the script that runs the tests.
+"""A pytest plug-in that records results, and fails a skipped test or module under ``CI=true``.
 
-- Under ``CI=true`` a skipped test or module fails.
-- Otherwise each skip adds a line ``TEST<TAB>REASON`` to the file in ``HOLDFAST_SKIPS``.
-- Each failure adds the test and its failed assertion to the file in ``HOLDFAST_FAILURES``.
+``HOLDFAST_RESULTS`` names the file, which ``scripts/dev/lib/checks/runs.py`` describes.
 """
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Generator
 from typing import Union
@@ -23,7 +22,7 @@ _COLUMNS_MAX = 300
 def pytest_configure(config: pytest.Config) -> None:
     # Workers of xdist send their reports to the first process, which alone writes them.
     if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(_Lists())
+        config.pluginmanager.register(_Results())
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -36,18 +35,16 @@ def pytest_make_collect_report() -> Generator[None, Report, Report]:
     return _without_skip_in_ci((yield))
 
 
-class _Lists:
-    """Appends to the lists of skips and failures."""
-
+class _Results:
     def pytest_runtest_logreport(self, report: Report) -> None:
-        if report.skipped:
-            append("HOLDFAST_SKIPS", f"python/{report.nodeid}\t{_reason(report)}")
-        elif report.failed:
-            lines = [f"python/{report.nodeid}", *_assertion(report)]
-            append("HOLDFAST_FAILURES", "\n    ".join(lines))
+        # A setup or a teardown that passes adds only its time.
+        outcome = "not run" if report.passed and report.when != "call" else report.outcome
+        reason = "" if report.passed else _reason(report) if report.skipped else _assertion(report)
+        record(report.nodeid, outcome, seconds=getattr(report, "duration", 0), reason=reason)
 
     def pytest_collectreport(self, report: Report) -> None:
-        self.pytest_runtest_logreport(report)
+        if not report.passed:
+            self.pytest_runtest_logreport(report)
 
 
 def _without_skip_in_ci(report: Report) -> Report:
@@ -64,20 +61,18 @@ def _reason(report: Report) -> str:
     return " ".join(report.longrepr[2].removeprefix("Skipped: ").split())
 
 
-def _assertion(report: Report) -> list[str]:
+def _assertion(report: Report) -> str:
     """Where a test failed, and the first lines of the message."""
     crash = getattr(report.longrepr, "reprcrash", None)
     if crash is None:
         lines = report.longreprtext.splitlines()[-_LINES_MAX:]
     else:
         lines = [f"{crash.path}:{crash.lineno}", *crash.message.splitlines()][:_LINES_MAX]
-    return [line[:_COLUMNS_MAX] for line in lines]
+    return "\n".join(line[:_COLUMNS_MAX] for line in lines)
 
 
-def append(variable: str, entry: str) -> None:
-    """Adds an entry to the file that an environment variable names, if it is set."""
-    path = os.environ.get(variable)
-    if path:
-        # Use one write, so that concurrent runs do not interleave their entries.
-        with open(path, "ab", buffering=0) as file:
-            file.write(f"{entry}\n".encode(errors="backslashreplace"))
+def record(node: str, outcome: str, **more: object) -> None:
+    """Adds a result in one write, because several runners may share the file."""
+    line = json.dumps({"test": f"python {node}", "outcome": outcome, **more})
+    with open(os.environ.get("HOLDFAST_RESULTS") or os.devnull, "ab", buffering=0) as file:
+        file.write(f"{line}\n".encode())

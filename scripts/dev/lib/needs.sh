@@ -22,3 +22,6 @@ need_python() {
       ;;
   esac
 }
+
+has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+need_nextest() { has_nextest || refuse "it needs cargo-nextest; run cargo install --locked cargo-nextest@0.9.143"; }

@@ -5,19 +5,21 @@
 # Debian keeps HAProxy and mkfs there.
 PATH=$PATH:/usr/sbin:/sbin
 
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+checks() { "${PYTHON:-python3}" scripts/dev/lib/run_checks.py "$@"; }
+
 if [[ -z ${HOLDFAST_RUN:-} ]]; then
-  HOLDFAST_RUN=$(mktemp -d)
-  export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips HOLDFAST_FAILURES=$HOLDFAST_RUN/failures
+  mkdir -p "$target/runs"
+  HOLDFAST_RUN=$(mktemp -d "$target/runs/$(date +%F-%H%M%S)-XXX")
+  export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips
   export HOLDFAST_PLAN=$HOLDFAST_RUN/plan HOLDFAST_RESULTS=$HOLDFAST_RUN/results
-  echo '{}' >"$HOLDFAST_PLAN"
-  touch "$HOLDFAST_RUN/phases" "$HOLDFAST_RESULTS" "$HOLDFAST_SKIPS" "$HOLDFAST_FAILURES"
-  trap 'status=$?; scripts/dev/lib/summary "$SECONDS" "$status"; rm -r "$HOLDFAST_RUN"' EXIT
+  touch "$HOLDFAST_RUN"/{phases,plan,inventory,results,skips}
+  sum_up() { if [[ -s $HOLDFAST_RUN/phases ]]; then checks summary "$SECONDS" "$1"; else rm -r "$HOLDFAST_RUN"; fi; }
+  trap 'sum_up $?' EXIT
   # Otherwise an interrupted run would be summed up as passed.
   trap 'exit 130' INT
   trap 'exit 143' TERM
 fi
-
-checks() { "${PYTHON:-python3}" scripts/dev/lib/run_checks.py "$@"; }
 
 # phase NAME COMMAND...: runs the command, and notes its output, time, CPU time and status.
 # The CPU time leaves out processes that nothing waits for, such as daemons.
@@ -41,7 +43,7 @@ together() {
   output=$(mktemp -p "$HOLDFAST_RUN")
   # A pipeline, because a job that is started with & ignores SIGINT, and so would all its children.
   "$2" >"$output" 2>&1 | "$1"
-  cat "$output"
+  cat "$output" && rm "$output"
 }
 
 # Whether no phase has failed so far.

@@ -7,46 +7,52 @@ import subprocess
 import sys
 from pathlib import Path
 
-from checks import chart, guarantees, runs, rust, summary
+from checks import chart, guarantees, inventory, runs, rust, source, summary
 from checks.parts import Parts
 
 
 def main(arguments: list[str]) -> int:
     """Runs one command from the root of the checkout, and returns its exit code."""
     lines: list[str] = []
+    problems: list[str] = []
     match arguments:
-        case ["run-planned", runner, profile, *targets]:
-            return rust.run_planned(runner, profile, targets)
-        case ["run", runner, profile, *selection]:
-            return rust.run(runner, profile, selection)
-        case ["cargo-test", runner, profile, *selection]:
-            return rust.cargo_test(runner, profile, selection)
-        case ["tables"]:
-            lines += summary.tables(runs.read_results())
-        case ["counts"]:
-            lines.append(summary.counts(runs.read_results()))
-        case ["list"]:
-            lines += Parts().listing()
+        case ["nextest", profile, *selection]:
+            return rust.nextest(profile, selection)
+        case ["cargo-test", *selection]:
+            return rust.cargo_test(selection)
+        case ["summary", seconds, status]:
+            lines += summary.lines(seconds, status)
+        case ["parts"]:
+            lines += (f"{name:<24}{part.about}" for name, part in Parts().named.items())
+        case ["steps", part]:
+            lines += Parts().steps(part)
         case ["plan", part]:
-            lines += Parts().plan(part)
+            inventory.take(Parts(), part)
+        case ["compare"]:
+            if not runs.lines("plan"):
+                inventory.take(Parts())
+            problems += [*Parts().problems(), *inventory.differences()]
         case ["chart", table]:
             chart.draw(Path(table))
         case ["guarantees"]:
             guarantees.write_page(Parts())
         case ["verify"]:
             parts = Parts()
-            if problems := [*parts.problems(), *guarantees.problems(parts)]:
-                sys.exit("\n".join(problems))
+            problems += [
+                *source.undeclared_modules(),
+                *parts.problems(),
+                *guarantees.problems(parts),
+            ]
         case _:
             sys.exit(f"run_checks.py: unknown command: {' '.join(arguments)}")
-    sys.stdout.writelines(f"{line}\n" for line in lines)
-    return 0
+    sys.stdout.writelines(f"{line}\n" for line in lines + problems)
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except subprocess.CalledProcessError as error:
-        sys.exit(f"{error.cmd[0]} failed with exit code {error.returncode}")
+        sys.exit(f"{error.output or ''}{error.cmd[0]} failed with exit code {error.returncode}")
     except KeyboardInterrupt:
         sys.exit(130)

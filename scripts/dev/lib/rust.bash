@@ -1,15 +1,14 @@
-# shellcheck shell=bash
-# Builds and runs the Rust tests. Sourced from the root of the checkout, after phases.bash.
+# shellcheck shell=bash disable=SC2154 # phases.bash sets $target
+# Builds and runs the Rust tests. Sourced from the root of the checkout, after needs.sh and phases.bash.
 # Every command names the whole workspace: cargo then gives each dependency the same features, and compiles it once.
 
 # Tests that are told the program do not build one of their own.
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [[ -n ${HOLDFAST_SCALE:-} ]]; then
   # Time bounds are promises of the optimised program, alone on its machine.
-  profile=dist
+  profile=dist threads=1
   export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/dist/holdfast}} NEXTEST_PROFILE=timed
 else
-  profile=dev
+  profile=dev threads=$(scripts/dev/lib/parallel-tests)
   export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/debug/holdfast}}
 fi
 
@@ -31,25 +30,31 @@ build() {
   build_programs --test it --test cluster && build_tests "${library_tests[@]}" && build_tests "${other_tests[@]}"
 }
 
-# run_tests ARGUMENTS...: runs the tests that the arguments select, whatever the plan of the run says.
+cargo_test() { RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} checks cargo-test --workspace --profile "$profile" "$@"; }
+
+# run_tests ARGUMENTS...: runs the tests that the arguments and the plan select.
 run_tests() {
-  local runner=unit
-  [[ " $* " != *" --test cluster "* ]] || runner=cluster
-  checks run "$runner" "$profile" "${system[@]}" "$@"
+  local planned
+  mapfile -t planned < <(awk '$1 != "python" { print $NF }' "$HOLDFAST_RUN/plan")
+  [[ " $* " == *" -- "* ]] || set -- "$@" --
+  set -- "$@" ${HOLDFAST_SCALE:+--include-ignored} ${planned:+--exact} "${planned[@]}"
+  has_nextest || { cargo_test "$@"; return; }
+  NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} \
+    checks nextest "${NEXTEST_PROFILE:-default}" --cargo-quiet --workspace --cargo-profile "$profile" "$@"
 }
 
-run_cluster_tests() { checks run-planned cluster "$profile" --test cluster "${system[@]}"; }
+run_cluster_tests() { run_tests --test cluster "${system[@]}"; }
 
 # All tests that start no cluster, with the seeded ones at their full size.
 run_unit_tests() {
   local status=0
   local -x HOLDFAST_TIER=system
-  checks run-planned unit "$profile" "${library_tests[@]}" || status=$?
-  checks run-planned unit "$profile" "${other_tests[@]}" && return "$status"
+  run_tests "${library_tests[@]}" || status=$?
+  run_tests "${other_tests[@]}" && return "$status"
 }
 
 # Always with debug assertions. Each test has two threads of its own.
 run_simulation() {
-  NEXTEST_TEST_THREADS=1 RUST_TEST_THREADS=1 \
-    checks run-planned sim dev --features holdfast-sim/sim --test sim "${optimised[@]}"
+  NEXTEST_TEST_THREADS=1 RUST_TEST_THREADS=1 profile=dev \
+    run_tests --locked --features holdfast-sim/sim --test sim "${optimised[@]}"
 }

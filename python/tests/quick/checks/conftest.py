@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.scale import HANG
+from tests.support.scale import NEVER
 
 
 class Checkout:
@@ -21,7 +21,7 @@ class Checkout:
             "CARGO_TARGET_DIR": "target",
             "HOLDFAST_RUN": str(root / "run"),
         }
-        self.write({"run/skips": "", "run/results": ""})
+        self.write({f"run/{x}": "" for x in ("phases", "plan", "inventory", "results", "skips")})
 
     def write(self, files):
         for name, text in files.items():
@@ -44,7 +44,7 @@ class Checkout:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=HANG,
+            timeout=NEVER,
         )
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr

@@ -18,7 +18,8 @@ REAL = [
 ]
 STAND_INS = {
     "scripts/dev/lib/packages": "",
-    "scripts/dev/lib/summary": "",
+    "scripts/dev/lib/parallel-tests": "",
+    "scripts/dev/lib/run_checks.py": "",
     "scripts/dev/verify": "echo first build",
     "scripts/test": """
         . scripts/dev/lib/phases.bash
@@ -27,7 +28,10 @@ STAND_INS = {
     """,
     "target/debug/holdfast": 'echo "holdfast $1" && [[ $BROKEN != demo ]]',
     "bin/xz": 'cat "$3"',
-    "bin/cargo": 'mkdir -p "$7/release" && printf built >"$7/release/holdfast"',
+    "bin/cargo": """
+        [[ $1 == build ]] || exit 0
+        mkdir -p "$7/release" && printf built >"$7/release/holdfast"
+    """,
 }
 VERSIONS = list(RELEASES)
 

@@ -1,8 +1,7 @@
-"""A run follows its plan, and counts what it skips and leaves out."""
+"""A run counts its tests, and sums up its phases."""
 
 from __future__ import annotations
 
-import json
 import sys
 
 from tests.support.checkout import ROOT
@@ -11,44 +10,24 @@ SMALL = "python test_a.py::test_small"
 
 
 def test_skips_are_grouped_by_cause_and_do_not_count_as_passed(checkout):
-    checkout.results(("cluster a::b", "passed"), (SMALL, "skipped"))
-    checkout.write({"run/skips": "a::b\tno root\npython/test_a.py::test_small\tno root\n"})
-    assert f"2 skipped: no root\n    cluster a::b\n    {SMALL}\n" in checkout.checks("tables")
-    assert checkout.checks("counts") == "0 passed, 0 failed, 2 skipped, 0 left out\n"
+    checkout.results(("cluster a::b", "passed"), (SMALL, "skipped", 0, "no root"))
+    checkout.write({"run/skips": "a::b\tno root\n"})
+    said = checkout.checks("summary", "1", "0")
+    assert f"2 skipped: no root\n    cluster a::b\n    {SMALL}\n" in said
+    assert said.endswith("ok: 0 passed, 0 failed, 2 skipped in 1s\n")
 
 
-def test_pytest_follows_the_plan_and_counts_each_test_once(checkout):
-    tests = (
-        "import os, pytest\n"
-        "def test_small(tmp_path): assert tmp_path.is_relative_to(os.getcwd())\n"
-        "def test_small_failure(): assert False\n"
-        "def test_small_crash(): os._exit(1)\n"
-        "def test_large(): pass\n"
-        "@pytest.mark.full\n"
-        "def test_small_full(): pass\n"
-    )
-    plan = json.dumps({"python test_a.py": "it is in another part", SMALL: ""})
-    checkout.write({"test_a.py": tests, "run/plan": plan})
-    command = sys.executable, "-m", "pytest", "-p", "tests.support.selection", "-n", "2"
-    files = {"HOLDFAST_PLAN": "run/plan", "HOLDFAST_RESULTS": "run/results"}
-    # In the shared TMPDIR, pytest would end by deleting the files of earlier runs.
-    checkout.environment["TMPDIR"] = str(checkout.root)
-    checkout.run(*command, code=1, PYTHONPATH=str(ROOT / "python"), **files)
-    assert checkout.checks("counts") == "1 passed, 2 failed, 0 skipped, 2 left out\n"
-
-
-def test_rust_runner_follows_the_plan(checkout):
-    tests = "#[test] fn a() { panic!() }\n#[test] fn ab() {}\n#[test] #[ignore] fn b() { panic!() }"
+def test_cargo_test_fails_if_its_filter_matches_nothing(checkout):
     manifest = '[package]\nname = "few"\nedition = "2024"\n[workspace]\n'
-    plan = json.dumps({"unit a": "it rests", "unit ab": ""})
-    checkout.write({"Cargo.toml": manifest, "src/lib.rs": tests, "run/plan": plan})
-    checkout.run("cargo", "generate-lockfile", "--offline")
-    checkout.checks("run-planned", "unit", "dev", "--lib", NEXTEST_PROFILE="default")
-    assert checkout.checks("counts") == "1 passed, 0 failed, 0 skipped, 2 left out\n"
+    checkout.write({"Cargo.toml": manifest, "src/lib.rs": "#[test] fn races() {}"})
+    assert "no tests to run" in checkout.checks("cargo-test", "--lib", "racse", code=1)
+    checkout.checks("cargo-test", "--lib", "races")
+    assert "ok: 1 passed" in checkout.checks("summary", "1", "0")
 
 
 def test_phase_has_the_cpu_time_of_its_processes_and_keeps_its_status(checkout):
     del checkout.environment["HOLDFAST_RUN"]
+    checkout.environment["CARGO_TARGET_DIR"] = str(checkout.root)
     script = """
         set -euo pipefail && cd "$0" && . scripts/dev/lib/phases.bash
         spin="while __import__('time').process_time() < 1.1: pass"

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import links
 
-from checks.parts import Parts
+from checks.parts import LEFT_OUT, Parts
 
 PAGE = Path("docs/internals/tested-guarantees.md")
 _COMMAND = "scripts/dev/reference --guarantees"
@@ -150,6 +150,6 @@ def _main_tests(name: str, tags: list[Tag], parts: Parts) -> dict[Path, str]:
 
     found: dict[Path, str] = {}
     for tag in sorted((tag for tag in tags if name in tag.names), key=rank):
-        if len(found) < _FILES_SHOWN and (part := parts.of(tag.test())):
+        if len(found) < _FILES_SHOWN and (part := parts.of(tag.test())) and part != LEFT_OUT:
             found.setdefault(tag.file, part)
     return found

@@ -1,36 +1,45 @@
-"""The tables and the counts at the end of a run."""
+"""The end of a run: the times of tests and phases, what failed or was skipped, and the counts."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
+from textwrap import indent
 
-from checks.runs import Result
+from checks import runs
 
-SLOWEST = 30
+_SLOWEST = 30
+_ERROR_LINES_MAX = 150
+# A panic, or an error of a Rust test or the compiler, up to its backtrace or the next test.
+_ERROR = re.compile(
+    r"^(?:.*panicked at| *Error: |error[:\[]).*"
+    r"(?:\n(?!.*(?:tack backtrace:|note: run with|-----| \[ *\d+\.\d+s\])).*){0,9}",
+    re.MULTILINE,
+)
 
 
-def tables(results: list[Result]) -> Iterator[str]:
-    """The slowest tests, and the tests that did not run, by cause."""
-    ran = [result for result in results if result.outcome in ("passed", "failed")]
-    if any(result.seconds for result in ran):
+def lines(seconds: str, status: str) -> Iterator[str]:
+    """The summary of a run that took this long, and ends with this exit code."""
+    results = runs.read("inventory", "results")
+    if timed := sorted((one for one in results if one.seconds), key=lambda one: -one.seconds):
         yield "\nslowest tests"
-        for result in sorted(ran, key=lambda result: -result.seconds)[:SLOWEST]:
-            yield f"{result.seconds:6.0f} s  {result.test}"
-    causes: dict[tuple[str, str], list[str]] = {}
-    for result in results:
-        if result.outcome in ("skipped", "left out"):
-            causes.setdefault((result.outcome, result.reason), []).append(result.test)
-    if causes:
-        yield ""
-    for (outcome, reason), tests in sorted(causes.items()):
-        yield f"{len(tests)} {outcome}: {reason}"
-        if outcome == "skipped":
-            yield from (f"    {test}" for test in tests)
-
-
-def counts(results: list[Result]) -> str:
-    """How many tests had each outcome."""
-    found = Counter[str](result.outcome for result in results)
-    outcomes = ("passed", "failed", "skipped", "left out")
-    return ", ".join(f"{found[outcome]} {outcome}" for outcome in outcomes)
+        yield from (f"{one.seconds:6.0f} s  {one.test}" for one in timed[:_SLOWEST])
+    yield ""
+    phases = [line.split("\t") for line in runs.lines("phases")]
+    for name, took, cpu, code in phases:
+        yield f"{took:>6} s {cpu:>6} s of CPU  {name}{'' if code == '0' else '  FAILED'}"
+    for name in (name for name, _, _, code in phases if code != "0"):
+        log = runs.file_of(f"{name}.log").read_text("utf-8", "replace")
+        errors = "\n".join(_ERROR.findall(log)).splitlines()[:_ERROR_LINES_MAX]
+        yield f"\n== failed: {name}"
+        yield from (line[:400] for line in errors or log.splitlines()[-30:] if line.strip())
+    causes = Counter((x.outcome, x.reason) for x in results if x.outcome in ("skipped", "failed"))
+    for cause, count in sorted(causes.items(), reverse=True):
+        yield f"\n{count} {cause[0]}: {indent(cause[1], '  ').lstrip()}"
+        yield from (f"    {one.test}" for one in results if (one.outcome, one.reason) == cause)
+    found = Counter({"passed": 0, "failed": 0, "skipped": 0})
+    found.update(one.outcome for one in results)
+    counts = ", ".join(f"{count} {outcome}" for outcome, count in found.items())
+    yield f"\nlogs and results: {runs.file_of('')}"
+    yield f"{'ok' if status == '0' else 'FAILED'}: {counts} in {seconds}s"
