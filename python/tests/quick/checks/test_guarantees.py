@@ -10,8 +10,7 @@ parts.disks = { about = "all disks", tests = ["cluster disks::"], commands = ["t
 parts.cuts = { about = "", tests = ["cluster disks::cut", "python tests/test_a.py::test_a"] }
 """
 TESTS = "cluster-tests/tests/disks/mod.rs"
-SOURCE = """\
-// guarantee: no-loss
+SOURCE = """// guarantee: no-loss
 #[test]
 fn cut() {}
 

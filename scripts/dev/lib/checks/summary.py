@@ -11,8 +11,9 @@ from checks import runs
 
 _SLOWEST = 30
 _ERROR_LINES_MAX = 150
-# A panic, or an error of a Rust test or the compiler, up to its backtrace or the next test.
+# The name of a failed Rust test, or a panic or an error up to its backtrace or the next test.
 _ERROR = re.compile(
+    r"^ *(?:FAIL|TIMEOUT|SIG[A-Z]+|LEAK-FAIL) .*\[.*|^---- .* ----$|"
     r"^(?:.*panicked at| *Error: |error[:\[]).*"
     r"(?:\n(?!.*(?:tack backtrace:|note: run with|-----| \[ *\d+\.\d+s\])).*){0,9}",
     re.MULTILINE,
