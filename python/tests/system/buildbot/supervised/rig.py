@@ -185,6 +185,8 @@ class Rig(contextlib.ExitStack):
         url = self.url.replace("sqlite:///", f"sqlite:///{self.directory}/")
         # A master that is frozen while it closes its connection keeps even readers out.
         patience = {"timeout": HANG} if url.startswith("sqlite") else {}
+        # Only Buildbot knows this option.
+        url = sa.make_url(url).difference_update_query(["storage_engine"])
         engine = sa.create_engine(url, poolclass=sa.NullPool, connect_args=patience)
         deadline = time.monotonic() + HANG
         while True:
