@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast import _named_lock, follow, held_claim, lease, locks, watch
+from holdfast import _named_lock, _turn, follow, held_claim, lease, locks, watch
 from holdfast._blocks import Blocks, OwningBlocks
 from holdfast._engine import arguments, task
 from holdfast._engine.context import Context
@@ -286,6 +286,20 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
                 callback(loss)
 
         holder.on_lost(call)
+
+
+class TurnFacade(Facade[_turn.Turn]):
+    """The non-blocking methods of a turn."""
+
+    @property
+    def fence(self) -> Fence:
+        """Proof of ownership. Its ``token`` is higher than that of every earlier turn."""
+        return self._core.claim.fence
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the work should end its step and return. Only reads the clock and never waits."""
+        return self._core.is_stopping
 
 
 class WatchFacade(Facade[watch.Watch]):

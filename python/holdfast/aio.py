@@ -14,6 +14,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from holdfast import (
+    _json_object,
+    _named_lock,
+    _standby,
+    _turn,
     changesources,
     cluster,
     held_claim,
@@ -25,6 +29,7 @@ from holdfast import (
     transfer,
     watch,
 )
+from holdfast._candidate import Settings
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Opening, enterable
@@ -37,6 +42,7 @@ from holdfast._flavour import (
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
+    TurnFacade,
     WatchFacade,
     binding,
     documented,
@@ -45,7 +51,7 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._named_lock import Turn
+from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
 from holdfast.errors import LockTaken, Unavailable
 
 if TYPE_CHECKING:
@@ -77,10 +83,14 @@ def awaitable(
     bind = binding(operation)
 
     async def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await asyncio.wrap_future(task.start(bind(facade._core, *args, **kwargs)()))
+        return await _started(bind(facade._core, *args, **kwargs)())
 
     documented(method, operation)
     return method
+
+
+def _started(operation: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+    return asyncio.wrap_future(task.start(operation))
 
 
 async def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> T:
@@ -108,7 +118,7 @@ def _holding(
 
 
 async def _lost(holder: Holding[Any]) -> Loss:
-    loss = await asyncio.wrap_future(task.start(holder.lost()))
+    loss = await _started(holder.lost())
     assert loss is not None  # without a time-out
     holder.is_loss_seen = True
     return loss
@@ -144,7 +154,7 @@ class Follower(FollowerFacade):
 
     async def next(self) -> Batch:
         """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
-        await asyncio.wrap_future(task.start(self._core.arrived()))
+        await _started(self._core.arrived())
         return self._core.take()
 
     def __aiter__(self) -> Follower:
@@ -158,6 +168,37 @@ class Follower(FollowerFacade):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
+
+
+class JsonObject(Facade[_json_object.NamedObject]):
+    """The values of one object, as JSON. ``create`` and ``change`` may be coroutine functions."""
+
+    async def get(self, key: str, default: Any = NO_DEFAULT) -> Any:
+        """See ``holdfast.client.JsonObject.get``."""
+        return decode(key, await _started(self._core.get(key)), default)
+
+    async def set(self, key: str, value: Any) -> Any:
+        """See ``holdfast.client.JsonObject.set``."""
+        return decode(key, await _started(self._core.set(key, encode(key, value))), None)
+
+    async def atomic_create(self, key: str, create: Callable[[], Any]) -> Any:
+        """See ``holdfast.client.JsonObject.atomic_create``."""
+        return await self._write(self._core.atomic_create, key, create)
+
+    async def update(
+        self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT
+    ) -> Any:
+        """See ``holdfast.client.JsonObject.update``."""
+        return await self._write(self._core.update, key, decoding(key, change, default))
+
+    delete = awaitable(_json_object.NamedObject.delete)
+
+    async def _write(self, write: _json_object.Write, key: str, make: Callable[..., Any]) -> Any:
+        async def encoded(*old: bytes | None) -> bytes:
+            made = make(*old)
+            return encode(key, await made if inspect.isawaitable(made) else made)
+
+        return decode(key, await _started(write(key, _on_this_loop(encoded))))
 
 
 class State(Facade[state.State]):
@@ -179,6 +220,10 @@ class State(Facade[state.State]):
     import_rows = awaitable(state.State.import_rows)
     follow = wrapping(state.State.follow, Follower)
 
+    def object(self, name: str, class_name: str) -> JsonObject:
+        """See ``holdfast.client.State.object``."""
+        return JsonObject(_json_object.NamedObject(self._core, name, class_name))
+
     def with_fence(self, fence: AnyFence) -> State:
         """See ``holdfast.state.State.with_fence``."""
         return State(self._core.with_fence(fence))
@@ -186,7 +231,7 @@ class State(Facade[state.State]):
     async def atomic_create(self, object_id: int, name: str, create: Callable[[], Made]) -> Created:
         """See ``holdfast.state.State.atomic_create``; ``create`` may be a coroutine function."""
         creating = self._core.atomic_create(object_id, name, _on_this_loop(create))
-        return await asyncio.wrap_future(task.start(creating))
+        return await _started(creating)
 
     async def create_exclusive(
         self,
@@ -201,14 +246,14 @@ class State(Facade[state.State]):
         creating = self._core.create_exclusive(
             object_id, name, _on_this_loop(create), ttl=ttl, wait=wait
         )
-        return await asyncio.wrap_future(task.start(creating))
+        return await _started(creating)
 
     async def update(
         self, object_id: int, name: str, change: Callable[[bytes | None], Made]
     ) -> Written:
         """See ``holdfast.state.State.update``; ``change`` may be a coroutine function."""
         updating = self._core.update(object_id, name, _on_this_loop(change))
-        return await asyncio.wrap_future(task.start(updating))
+        return await _started(updating)
 
     async def export(self) -> AsyncIterator[list[transfer.Row]]:
         """Exports all rows of the namespace with their ids, at one revision, in parts.
@@ -216,10 +261,10 @@ class State(Facade[state.State]):
         Raises:
             Unavailable: no node answered, or the stream broke; start a new export.
         """
-        export = await asyncio.wrap_future(task.start(self._core.export()))
+        export = await _started(self._core.export())
         try:
             while True:
-                rows = await asyncio.wrap_future(task.start(export.next()))
+                rows = await _started(export.next())
                 if rows is None:
                     return
                 yield rows
@@ -398,7 +443,7 @@ class NamedLock(NamedLockFacade):
         """
         seconds = self._core.patience(blocking, timeout)
         try:
-            await _or_undone(self._core.acquire(seconds), Turn.give_up)
+            await _or_undone(self._core.acquire(seconds), _named_lock.Turn.give_up)
         except LockTaken:
             return False
         return True
@@ -423,7 +468,7 @@ class NamedLock(NamedLockFacade):
         return await _lost(self._lease)
 
     async def __aenter__(self) -> NamedLock:
-        await _or_undone(self._core.acquire(self._core.request.wait), Turn.give_up)
+        await _or_undone(self._core.acquire(self._core.request.wait), _named_lock.Turn.give_up)
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
@@ -445,7 +490,7 @@ class Watch(WatchFacade):
 
     async def next(self) -> Change:
         """See ``holdfast.watch.Watch.next``. Cancelling it loses no change."""
-        await asyncio.wrap_future(task.start(self._core.arrived()))
+        await _started(self._core.arrived())
         return self._core.take()
 
     def __aiter__(self) -> Watch:
@@ -459,6 +504,63 @@ class Watch(WatchFacade):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
+
+
+class Turn(TurnFacade):
+    """One period in which a standby owns its change source; the argument of its work."""
+
+    wait_stopping = awaitable(_turn.Turn.wait_stopping)
+
+    @property
+    def state(self) -> State:
+        """Object state with the turn's fence. Calls raise ``StaleFence`` once the turn is over."""
+        return State(self._core.state)
+
+
+class Standby(Facade[_standby.Standby]):
+    """A master that works whenever it owns a change source; see :meth:`Client.standby`."""
+
+    async def run(self, work: Callable[[Turn], Awaitable[T]]) -> T | None:
+        """See ``holdfast.client.Standby.run``.
+
+        The work runs as a task, which is cancelled just before another master may start.
+        Cancelling this call cancels the work, waits for its end, and releases the change source.
+        """
+        with self._core.running(work) as run:
+            try:
+                while turn := await _started(run.next_turn()):
+                    with run.judging(turn, asyncio.CancelledError):
+                        run.result = await _perform(run, turn, work)
+                return run.result
+            finally:
+                await asyncio.wrap_future(run.leave())
+
+    def stop(self) -> None:
+        """See ``holdfast.client.Standby.stop``."""
+        self._core.stop()
+
+
+async def _perform(
+    run: _standby.Run[T], turn: _turn.Turn, work: Callable[[Turn], Awaitable[T]]
+) -> T:
+    """Awaits the end of the work, even if it or this call is cancelled."""
+
+    async def admitted() -> T:
+        run.admit(turn)
+        begun = work(Turn(turn))
+        if not inspect.isawaitable(begun):
+            raise TypeError("work returned no awaitable; define it with `async def`")
+        return await begun
+
+    working = asyncio.ensure_future(admitted())
+    _started(turn.cancelled.wait()).add_done_callback(lambda _: working.cancel())
+    while not working.done():
+        try:
+            await asyncio.wait([working])
+        except asyncio.CancelledError as error:
+            run.cancel(error)
+            working.cancel()
+    return working.result()
 
 
 class Client(ClientFacade):
@@ -493,6 +595,19 @@ class Client(ClientFacade):
     def changesources(self) -> ChangeSources:
         """Change sources and their owners."""
         return ChangeSources(changesources.ChangeSources(self.context))
+
+    def standby(
+        self,
+        source: str,
+        master: str,
+        *,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        on_overdue: Callable[[], object] | None = None,
+    ) -> Standby:
+        """See ``holdfast.client.Client.standby``."""
+        settings = Settings(self.context, source, master, ttl, grace, on_overdue)
+        return Standby(_standby.Standby(settings))
 
     @enterable
     async def hold_lease(

@@ -3,11 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
+from holdfast import (
+    _json_object,
+    _named_lock,
+    _standby,
+    _turn,
+    changesources,
+    cluster,
+    lease,
+    locks,
+    masters,
+    removal,
+    state,
+    transfer,
+    watch,
+)
+from holdfast._candidate import Settings
 from holdfast._engine import loop, task, waiting
 from holdfast._flavour import (
     CLOSE_SECONDS,
@@ -18,6 +34,7 @@ from holdfast._flavour import (
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
+    TurnFacade,
     WatchFacade,
     binding,
     documented,
@@ -26,7 +43,7 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._named_lock import Turn
+from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
 from holdfast.errors import LockTaken, Unavailable
 
 if TYPE_CHECKING:
@@ -96,6 +113,56 @@ class Follower(FollowerFacade):
         self.close()
 
 
+class JsonObject(Facade[_json_object.NamedObject]):
+    """The values of one object, as JSON; see :meth:`State.object`.
+
+    None is a value. A call raises ``TypeError`` if the stored value is not JSON, or if the new one
+    cannot be encoded; then no value changes. NaN and the infinities can be read, but not written.
+    The other errors are those of :class:`State`.
+    """
+
+    def get(self, key: str, default: Any = NO_DEFAULT) -> Any:
+        """Returns the value of a key, or ``default`` if it has none. Creates nothing.
+
+        Raises:
+            KeyError: the key has no value, and no default is given.
+        """
+        return decode(key, waiting.run(partial(self._core.get, key)), default)
+
+    def set(self, key: str, value: Any) -> Any:
+        """Overwrites a value, and returns the value that stands, as :meth:`get` would.
+
+        That is another value only if a concurrent write has won; None if that was a deletion.
+        """
+        return decode(key, waiting.run(partial(self._core.set, key, encode(key, value))), None)
+
+    def atomic_create(self, key: str, create: Callable[[], Any]) -> Any:
+        """Returns the value of a key. If it has none, first writes the result of ``create()``.
+
+        Callers that race may each run their ``create``, but all get the value that came first.
+        """
+        return self._write(self._core.atomic_create, key, create)
+
+    def update(self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT) -> Any:
+        """Writes and returns ``change(value)``. A key without a value counts as ``default``.
+
+        ``change`` runs again if another write came in between, so it should have no side effects.
+
+        Raises:
+            KeyError: the key has no value, and no default is given.
+            NotApplied: other writes kept coming in between until the deadline.
+        """
+        return self._write(self._core.update, key, decoding(key, change, default))
+
+    delete = blocking(_json_object.NamedObject.delete)
+
+    def _write(self, write: _json_object.Write, key: str, make: Callable[..., Any]) -> Any:
+        def encoded(*old: bytes | None) -> bytes:
+            return encode(key, make(*old))
+
+        return decode(key, waiting.with_callbacks(lambda call: write(key, partial(call, encoded))))
+
+
 class State(Facade[state.State]):
     """Object state; see ``holdfast.state.State``."""
 
@@ -114,6 +181,14 @@ class State(Facade[state.State]):
     list_state_page = blocking(state.State.list_state_page)
     import_rows = blocking(state.State.import_rows)
     follow = wrapping(state.State.follow, Follower)
+
+    def object(self, name: str, class_name: str) -> JsonObject:
+        """Returns a handle for an object's JSON values, with this view's fence. Makes no call.
+
+        The command calls the object ``class_name/name``. The first write creates it. The handle
+        keeps working after the object was removed, or another cluster has replaced this one.
+        """
+        return JsonObject(_json_object.NamedObject(self._core, name, class_name))
 
     def with_fence(self, fence: AnyFence) -> State:
         """See ``holdfast.state.State.with_fence``."""
@@ -349,7 +424,7 @@ class NamedLock(NamedLockFacade):
         """
         seconds = self._core.patience(blocking, timeout)
         try:
-            waiting.run(self._core.acquire(seconds, blocks_thread=True), Turn.give_up)
+            waiting.run(self._core.acquire(seconds, blocks_thread=True), _named_lock.Turn.give_up)
             return True
         except LockTaken:
             return False
@@ -372,7 +447,10 @@ class NamedLock(NamedLockFacade):
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
     def __enter__(self) -> NamedLock:
-        waiting.run(self._core.acquire(self._core.request.wait, blocks_thread=True), Turn.give_up)
+        waiting.run(
+            self._core.acquire(self._core.request.wait, blocks_thread=True),
+            _named_lock.Turn.give_up,
+        )
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -416,6 +494,56 @@ class Watch(WatchFacade):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class Turn(TurnFacade):
+    """One period in which a standby owns its change source; the argument of its work."""
+
+    wait_stopping = blocking(_turn.Turn.wait_stopping)
+
+    @property
+    def state(self) -> State:
+        """Object state with the turn's fence. Calls raise ``StaleFence`` once the turn is over."""
+        return State(self._core.state)
+
+
+class Standby(Facade[_standby.Standby]):
+    """A master that works whenever it owns a change source; see :meth:`Client.standby`."""
+
+    def run(self, work: Callable[[Turn], T]) -> T | None:
+        """Calls ``work(turn)`` each time the master gets the change source. Waits out any outage.
+
+        The work is asked to stop at a move, at :meth:`stop`, and when a fifth of the ttl is left.
+        The change source is released after the work has ended. Work that blocks cannot be
+        cancelled: if it outlasts its turn, only the fence protects.
+
+        After a move or a loss, the master stands by again. Work that ends unasked, or after
+        :meth:`stop`, ends this call with its result or error. The result is None if no work ran.
+
+        Raises:
+            LeaseHeld: another process keeps renewing a lease of this master's name.
+            Refused: the cluster would refuse the master again, as with ``AccessDenied``.
+            NotApplied: every endpoint is malformed.
+            RuntimeError: this standby is already running.
+        """
+        if inspect.iscoroutinefunction(work):
+            raise TypeError("work is a coroutine function; use holdfast.aio or holdfast.twisted")
+        with self._core.running(work) as run:
+            try:
+                while turn := waiting.run(run.next_turn):
+                    with run.judging(turn):
+                        run.admit(turn)
+                        run.result = work(Turn(turn))
+                return run.result
+            finally:
+                waiting.finish(run.leave())
+
+    def stop(self) -> None:
+        """Asks the work to stop, and lets :meth:`run` return, also if that is called later.
+
+        Sets no time limit, and never waits. Any thread or signal handler may call it.
+        """
+        self._core.stop()
 
 
 class Client(ClientFacade):
@@ -467,6 +595,31 @@ class Client(ClientFacade):
     def changesources(self) -> ChangeSources:
         """Change sources and their owners."""
         return ChangeSources(changesources.ChangeSources(self.context))
+
+    def standby(
+        self,
+        source: str,
+        master: str,
+        *,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        on_overdue: Callable[[], object] | None = None,
+    ) -> Standby:
+        """Returns a master for a change source or its group. It does nothing until it is run.
+
+        Closing the client asks its work to stop, and ends the run.
+
+        Args:
+            source: the name of the change source, which is created if it does not exist.
+            master: a name that no other running standby has.
+            ttl: how long the claim lasts without a renewal, in seconds: 0.5 to 86,400.
+            grace: how long it lasts after this process has died or lost its connection, in seconds:
+                0.5 to ``ttl``, or 0.0 for the ttl. The work then has a fifth of this time to stop.
+            on_overdue: called on a separate thread if the work still runs when another master may
+                start. It can end the process with ``os._exit``.
+        """
+        settings = Settings(self.context, source, master, ttl, grace, on_overdue)
+        return Standby(_standby.Standby(settings))
 
     def hold_lease(
         self, name: str, instance: Instance, ttl: float, *, grace: float = 0.0

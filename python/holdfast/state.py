@@ -129,9 +129,16 @@ class State:
     look the ids up by name again.
     """
 
-    def __init__(self, context: Context, fence: AnyFence | None = None) -> None:
+    def __init__(
+        self, context: Context, fence: AnyFence | None = None, *, needs_object: bool = False
+    ) -> None:
         self._context = context
         self._fence = fence
+        self._needs_object = needs_object
+
+    def for_kept_ids(self) -> State:
+        """Returns a view of the current cluster, in which reading a removed object is an error."""
+        return State(self._context.here(), self._fence, needs_object=True)
 
     def with_fence(self, fence: AnyFence) -> State:
         """Returns a view whose writes of values are applied only while a claim or a lock is held.
@@ -186,6 +193,8 @@ class State:
             name=name,
         )
         got = await self._context.read(calls.GET_STATE, request)
+        if got.is_object_gone and self._needs_object:
+            raise NotFound("UNKNOWN_OBJECT", f"object {object_id} was removed")
         warned = self._context.engine.runtime.removed_objects
         if got.is_object_gone and request.object_id not in warned and len(warned) < _WARNED_MAX:
             warned.add(request.object_id)
@@ -360,7 +369,7 @@ class State:
             NotApplied: other writes kept coming in between until the deadline.
         """
         deadline, context = self._context.deadline(), self._context.here()
-        found = await State(context).get(object_id, name)
+        found = await State(context, needs_object=self._needs_object).get(object_id, name)
         value, mod_revision = (None, 0) if found is None else (found.value, found.mod_revision)
         nth = 0
         while True:

@@ -10,9 +10,14 @@ from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.python.failure import Failure
 
 from holdfast import (
+    _json_object,
+    _named_lock,
+    _standby,
+    _turn,
     changesources,
     cluster,
     held_claim,
@@ -23,6 +28,7 @@ from holdfast import (
     state,
     watch,
 )
+from holdfast._candidate import Settings
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Entering
@@ -34,6 +40,7 @@ from holdfast._flavour import (
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
+    TurnFacade,
     WatchFacade,
     binding,
     documented,
@@ -42,10 +49,10 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._named_lock import Turn
+from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Awaitable, Coroutine
 
     from typing_extensions import Concatenate, ParamSpec
 
@@ -168,6 +175,42 @@ class Follower(FollowerFacade):
         return arrived.addCallback(lambda _: self._core.take())
 
 
+class JsonObject(Facade[_json_object.NamedObject]):
+    """The values of one object, as JSON. ``create`` and ``change`` may return Deferreds."""
+
+    def get(self, key: str, default: Any = NO_DEFAULT) -> Deferred[Any]:
+        """See ``holdfast.client.JsonObject.get``."""
+        return _decoded(key, lambda: self._core.get(key), default)
+
+    def set(self, key: str, value: Any) -> Deferred[Any]:
+        """See ``holdfast.client.JsonObject.set``."""
+        return _decoded(key, lambda: self._core.set(key, encode(key, value)), None)
+
+    def atomic_create(self, key: str, create: Callable[[], Any]) -> Deferred[Any]:
+        """See ``holdfast.client.JsonObject.atomic_create``."""
+        return _decoded(key, lambda: self._core.atomic_create(key, _encoding(key, create)))
+
+    def update(
+        self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT
+    ) -> Deferred[Any]:
+        """See ``holdfast.client.JsonObject.update``."""
+        return _decoded(
+            key, lambda: self._core.update(key, _encoding(key, decoding(key, change, default)))
+        )
+
+    delete = deferred(_json_object.NamedObject.delete)
+
+
+def _decoded(key: str, make: task.Make[bytes | None], default: Any = NO_DEFAULT) -> Deferred[Any]:
+    """Calls ``make`` at once, on this thread. If it cannot encode a value, the Deferred fails."""
+    stored = maybeDeferred(lambda: deferred_of(task.start(make())))
+    return stored.addCallback(lambda found: decode(key, found, default))
+
+
+def _encoding(key: str, make: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, bytes]]:
+    return _from_engine(lambda *old: maybeDeferred(make, *old).addCallback(partial(encode, key)))
+
+
 class State(Facade[state.State]):
     """Object state; see ``holdfast.state.State``."""
 
@@ -186,6 +229,10 @@ class State(Facade[state.State]):
     list_state_page = deferred(state.State.list_state_page)
     import_rows = deferred(state.State.import_rows)
     follow = wrapping(state.State.follow, Follower)
+
+    def object(self, name: str, class_name: str) -> JsonObject:
+        """See ``holdfast.client.State.object``."""
+        return JsonObject(_json_object.NamedObject(self._core, name, class_name))
 
     def with_fence(self, fence: AnyFence) -> State:
         """See ``holdfast.state.State.with_fence``."""
@@ -353,7 +400,7 @@ class NamedLock(NamedLockFacade):
             HoldfastError: as ``Locks.hold``, such as ``NotApplied`` if no node answered.
         """
         acquiring = self._core.acquire(self._core.request.wait)
-        return _or_undone(acquiring, Turn.give_up).addCallback(lambda _: self)
+        return _or_undone(acquiring, _named_lock.Turn.give_up).addCallback(lambda _: self)
 
     def release(self) -> Deferred[None]:
         """Frees the lock. The Deferred may be ignored; it fires with the cluster's answer.
@@ -410,6 +457,69 @@ class Watch(WatchFacade):
         return arrived.addCallback(lambda _: self._core.take())
 
 
+class Turn(TurnFacade):
+    """One period in which a standby owns its change source; the argument of its work."""
+
+    wait_stopping = deferred(_turn.Turn.wait_stopping)
+
+    @property
+    def state(self) -> State:
+        """Object state with the turn's fence. Calls raise ``StaleFence`` once the turn is over."""
+        return State(self._core.state)
+
+
+class Standby(Facade[_standby.Standby]):
+    """A master that works whenever it owns a change source; see :meth:`Client.standby`."""
+
+    def run(self, work: Callable[[Turn], Awaitable[T]]) -> Deferred[T | None]:
+        """See ``holdfast.client.Standby.run``.
+
+        The work returns a Deferred or a coroutine, which is cancelled just before another master
+        may start. Cancelling this call cancels the work, waits for its end, and releases the change
+        source.
+        """
+        return Deferred.fromCoroutine(self._run(work))
+
+    def stop(self) -> Deferred[None]:
+        """See ``holdfast.client.Standby.stop``.
+
+        The Deferred fires when :meth:`run` has ended, so this suits a trigger before the reactor's
+        shutdown. The work itself must not wait for it.
+        """
+        self._core.stop()
+        return deferred_of(task.hand_over(self._core.ended))
+
+    async def _run(self, work: Callable[[Turn], Awaitable[T]]) -> T | None:
+        with self._core.running(work) as run:
+            try:
+                while turn := await deferred_of(task.start(run.next_turn())):
+                    with run.judging(turn, CancelledError):
+                        run.result = await _perform(run, turn, work)
+                return run.result
+            finally:
+                await deferred_of(run.leave())
+
+
+async def _perform(run: _standby.Run[Any], turn: _turn.Turn, work: Callable[[Turn], Any]) -> Any:
+    """Awaits the end of the work, even if it or this call is cancelled."""
+    run.admit(turn)
+    working: Deferred[Any] = maybeDeferred(work, Turn(turn))
+    outcome: list[Any] = []
+    working.addBoth(outcome.append)
+    deferred_of(task.start(turn.cancelled.wait())).addCallback(lambda _: working.cancel())
+    while not outcome:
+        ended: Deferred[None] = Deferred()
+        working.addCallback(ended.callback)
+        try:
+            await ended
+        except CancelledError as error:
+            run.cancel(error)
+            working.cancel()
+    if isinstance(outcome[0], Failure):
+        outcome[0].raiseException()
+    return outcome[0]
+
+
 class Client(ClientFacade):
     """A client of one cluster, for Twisted; see ``holdfast.Client`` for the arguments."""
 
@@ -442,6 +552,19 @@ class Client(ClientFacade):
     def changesources(self) -> ChangeSources:
         """Change sources and their owners."""
         return ChangeSources(changesources.ChangeSources(self.context))
+
+    def standby(
+        self,
+        source: str,
+        master: str,
+        *,
+        ttl: float = 10.0,
+        grace: float = 0.0,
+        on_overdue: Callable[[], object] | None = None,
+    ) -> Standby:
+        """See ``holdfast.client.Client.standby``."""
+        settings = Settings(self.context, source, master, ttl, grace, on_overdue)
+        return Standby(_standby.Standby(settings))
 
     def hold_lease(
         self, name: str, instance: Instance, ttl: float, *, grace: float = 0.0

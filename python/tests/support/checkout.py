@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
+TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 RELEASES: dict[str, str] = dict(
     line.split()
     for line in (ROOT / ".config/releases.txt").read_text().splitlines()
@@ -28,10 +29,18 @@ def binary() -> str:
             if not (ROOT / named).is_file():
                 raise NoProgram(f"{variable} names {ROOT / named}, which is not a file")
             return str(ROOT / named)
-    target = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
     build = ["cargo", "build", "--package", "holdfast-cli", "--no-default-features"]
     try:
-        subprocess.run([*build, "--target-dir", str(target)], cwd=ROOT, check=True)
+        subprocess.run([*build, "--target-dir", str(TARGET)], cwd=ROOT, check=True)
     except (OSError, subprocess.CalledProcessError) as error:
         raise NoProgram(f"cannot build the server; HOLDFAST_BINARY may name one: {error}") from None
-    return str(target / "debug/holdfast")
+    return str(TARGET / "debug/holdfast")
+
+
+def library_user() -> str:
+    """The test program that uses the Rust client: the one beside the server, or a debug build."""
+    for directory in (Path(binary()).parent, TARGET / "debug"):
+        if (program := directory / "holdfast-library-user").is_file():
+            return str(program)
+    build = "cargo build -p holdfast-cluster-tests --features system --bin holdfast-library-user"
+    raise NoProgram(f"{program} is missing; run {build}")

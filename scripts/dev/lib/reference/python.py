@@ -22,8 +22,8 @@ For examples, see the guides to [the client](../guides/python.md), \
 [STM](../guides/transactions.md), \
 [GC3Pie](../guides/stored-objects.md) and [Buildbot](../buildbot/README.md)."""
 CLIENT = (
-    "Client State Locks NamedLock HeldLock LeaseHolder HeldClaim ChangeSources Masters "
-    "Removal Watch Follower Cluster"
+    "Client State JsonObject Standby Turn Locks NamedLock HeldLock LeaseHolder HeldClaim "
+    "ChangeSources Masters Removal Watch Follower Cluster"
 )
 MODULES = {
     "client": CLIENT,
@@ -116,7 +116,8 @@ def _variant(item: Item, blocking: Item) -> Iterator[str]:
     members, theirs = _members(item), _members(blocking)
     same = [n for n in members if n in theirs and _docstring(members[n]) == _docstring(theirs[n])]
     yield from (block for block in _docstring(item) if block not in _docstring(blocking))
-    yield f"As in {link(blocking.path)}: {', '.join(f'`{name}`' for name in same)}."
+    if same:
+        yield f"As in {link(blocking.path)}: {', '.join(f'`{name}`' for name in same)}."
     own = [member for name, member in members.items() if name not in same]
     yield from _described(item.path.removeprefix("holdfast."), own)
 
@@ -182,7 +183,8 @@ def _signature(name: str, function: Item, returns: object) -> str:
             parts.append("*")
         annotation = f": {parameter.annotation}" if parameter.annotation else ""
         constant = function.module.attributes.get(str(parameter.default))
-        value = constant.value if constant else parameter.default
+        is_shown = constant and not str(constant.value).startswith("_")
+        value = constant.value if is_shown else parameter.default
         default = f" = {value}" if value and not stars else ""
         if parameter.name not in ("self", "cls"):
             parts.append(stars + parameter.name + annotation + default)

@@ -1,0 +1,321 @@
+"""``client.standby``: when the work runs and stops, and what its end means, in each flavour."""
+
+# guarantee: one-owner
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import sys
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+
+from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence, _standby
+from holdfast._wire import calls, moves_pb2
+from holdfast.instance import Instance
+from tests.support.claims import queue_of, token_of
+from tests.support.cluster import wait_until
+from tests.support.flavours import Asyncio, Twisted, got, in_flavours
+from tests.support.fork import in_child
+from tests.support.scale import HANG, NEVER, bound, lasting
+
+
+class Source:
+    """The change source ``s``, as an operator and a rival master see it."""
+
+    def __init__(self, client):
+        self._client = client
+        self.id = client.changesources.find_id("s")
+
+    @property
+    def token(self):
+        return token_of(self._client, self.id)
+
+    @property
+    def queue(self):
+        return queue_of(self._client, self.id)
+
+    def add_rival(self):
+        """Returns the lease of a master that owns the source or waits for it."""
+        lease = self._client.masters.open_lease("rival", Instance.random(), NEVER).id
+        self._client.changesources.await_claim(lease, self.id)
+        return lease
+
+    def move(self, seconds):
+        """Begins a move to a rival that gives up, so the source comes back. Nobody forces it."""
+        request = moves_pb2.BeginMoveRequest(
+            namespace=self._client.namespace,
+            changesource_id=self.id,
+            lease_id=self.add_rival(),
+            wait_ms=round(seconds * 1000),
+        )
+        assert self._client.engine.write(calls.BEGIN_MOVE, request).result().token
+        self._client.masters.close_lease(request.lease_id)
+
+    def take(self):
+        self._client.changesources.set_master(self.id, None)
+
+
+@pytest.fixture
+def source(client, monkeypatch):
+    monkeypatch.setattr(_standby, "_LEAVE_MAX", bound(_standby._LEAVE_MAX))
+    return Source(client)
+
+
+def first_then_again(first):
+    """Work that is ``first`` in its first turn, and returns "again" in the next one."""
+    turns = []
+
+    async def work(turn):
+        turns.append(turn)
+        if len(turns) == 1:
+            return await first(turn)
+        assert turn.fence.token > turns[0].fence.token
+        return "again"
+
+    return work
+
+
+@in_flavours()
+async def test_work_that_ends_unasked_ends_the_run_and_releases(flavour, own, source):
+    async def work(turn):
+        assert source.token == turn.fence.token
+        assert not await got(turn.wait_stopping(0.001))
+        await got(turn.state.object("a", "A").set("key", 1))
+        with pytest.raises(RuntimeError, match="'m' is already running"):
+            await got(standby.run(pytest.fail))
+        return turn
+
+    standby = own.standby("s", "m", ttl=NEVER)
+    turn = await got(standby.run(flavour.function(work)))
+    assert (source.token, turn.is_stopping) == (None, True)
+    with pytest.raises(StaleFence):
+        await got(turn.state.object("a", "A").set("key", 2))
+    with pytest.raises(ZeroDivisionError):
+        await got(standby.run(lambda _: 1 / 0))
+    assert source.token is None
+
+
+@in_flavours()
+async def test_stop_lets_the_work_finish_and_is_final(flavour, own, source):
+    async def work(turn):
+        threading.Thread(target=standby.stop).start()
+        assert await got(turn.wait_stopping())
+        return await got(turn.state.object("a", "A").set("key", "last"))
+
+    standby = own.standby("s", "m", ttl=NEVER)
+    assert await got(standby.run(flavour.function(work))) == "last"
+    assert source.token is None
+    assert await got(standby.run(pytest.fail)) is None
+
+
+@in_flavours()
+async def test_a_move_waits_for_the_work_and_logs_its_error(flavour, own, source, caplog):
+    async def first(turn):
+        source.move(NEVER)
+        await got(turn.wait_stopping())
+        raise ValueError(await got(turn.state.object("a", "A").set("key", "still the owner")))
+
+    work = flavour.function(first_then_again(first))
+    assert await got(own.standby("s", "m", ttl=NEVER).run(work)) == "again"
+    assert "ValueError: still the owner" in caplog.text
+
+
+@in_flavours()
+async def test_a_master_stands_by_again_after_a_loss(flavour, own, source, client):
+    async def first(turn):
+        source.take()
+        await got(turn.state.object("a", "A").set("key", "late"))
+
+    work = flavour.function(first_then_again(first))
+    assert await got(own.standby("s", "m", ttl=NEVER).run(work)) == "again"
+    assert client.state.object("a", "A").get("key", None) is None
+
+
+@in_flavours(Asyncio, Twisted)
+async def test_work_that_ignores_a_move_is_cancelled_before_the_release(flavour, own, source):
+    held = []
+
+    async def first(turn):
+        source.move(0.1)
+        try:
+            await flavour.wait(Future())
+        finally:
+            owner = (await own.changesources.get(source.id)).claimant
+            held.append(owner.token == turn.fence.token)
+
+    assert await own.standby("s", "m", ttl=NEVER).run(first_then_again(first)) == "again"
+    assert held == [True]
+
+
+@in_flavours()
+async def test_work_that_blocks_is_overdue_and_keeps_the_source(flavour, own, source, caplog):
+    overdue, held = threading.Event(), []
+
+    async def first(turn):
+        source.move(0.1)
+        held.append(overdue.wait(HANG) and source.token == turn.fence.token)
+
+    standby = own.standby("s", "m", ttl=NEVER, on_overdue=overdue.set)
+    assert await got(standby.run(flavour.function(first_then_again(first)))) == "again"
+    assert held == [True]
+    assert caplog.text.count("has not stopped its work") == 1
+
+
+@in_flavours(Asyncio, Twisted)
+async def test_a_cancelled_run_waits_for_work_that_swallows_it(flavour, own, source):
+    began, unwinding, written = Future(), Future(), []
+
+    async def work(turn):
+        for step in (began, unwinding):
+            step.set_result(None)
+            with pytest.raises(flavour.Cancelled):
+                await flavour.wait(Future())
+        written.append(await turn.state.object("a", "A").set("key", turn.is_stopping))
+
+    running = flavour.start(own.standby("s", "m", ttl=NEVER).run(work))
+    for step in (began, unwinding):
+        await flavour.wait(step)
+        running.cancel()
+    with pytest.raises(flavour.Cancelled):
+        await running
+    assert (written, source.token) == ([True], None)
+
+
+@in_flavours(Asyncio, Twisted)
+async def test_a_cancelled_run_leaves_the_queue(flavour, own, source):
+    source.add_rival()
+    running = flavour.start(own.standby("s", "m", ttl=NEVER).run(pytest.fail))
+    await own.cluster.members()  # This lets the task begin.
+    wait_until(lambda: source.queue, "it waits")
+    running.cancel()
+    with pytest.raises(flavour.Cancelled):
+        await running
+    assert source.queue == []
+
+
+@in_flavours(Twisted)
+async def test_no_work_starts_in_a_turn_that_a_busy_reactor_has_missed(own, source, caplog):
+    caplog.set_level(logging.INFO, "holdfast")
+    tokens = []
+    running = own.standby("s", "m", ttl=NEVER).run(lambda turn: tokens.append(turn.fence.token))
+    wait_until(lambda: "m owns s" in caplog.text, "it has its turn")
+    missed = source.token
+    source.take()
+    wait_until(lambda: "is lost" in caplog.text, "it has lost its turn")
+    await running
+    assert [token > missed for token in tokens] == [True]
+
+
+@in_flavours(Twisted)
+async def test_the_deferred_of_stop_fires_after_the_run(own, source):
+    standby, results = own.standby("s", "m", ttl=NEVER), []
+    standby.run(lambda turn: turn.wait_stopping()).addBoth(results.append)
+    wait_until(lambda: source.token, "it owns the source")
+    await standby.stop()
+    assert (results, source.token) == ([None], None)
+
+
+def test_an_interrupt_releases_and_propagates_even_during_a_move(client, source):
+    def work(turn):
+        source.move(NEVER)
+        turn.wait_stopping()
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        client.standby("s", "m", ttl=NEVER).run(work)
+    assert source.token is None
+
+
+@pytest.mark.parametrize("how", ["stop", "close"])
+def test_a_waiting_master_leaves_the_queue(cluster, namespace, source, how):
+    source.add_rival()
+    with ThreadPoolExecutor() as pool, cluster.client(namespace=namespace) as own:
+        standby = own.standby("s", "m", ttl=NEVER)
+        running = pool.submit(standby.run, pytest.fail)
+        wait_until(lambda: source.queue, "it waits")
+        standby.stop() if how == "stop" else own.close()
+        assert (running.result(HANG), source.queue) == (None, [])
+
+
+def test_closing_the_client_releases_only_after_the_work(client, source, monkeypatch):
+    def work(turn):
+        client.close()
+        return turn.is_stopping and source.token == turn.fence.token
+
+    monkeypatch.setattr(_standby, "_CLOSE_MAX", 0.01)
+    assert client.standby("s", "m", ttl=NEVER).run(work) is True
+    assert source.token is None
+
+
+def test_the_exit_leaves_the_source_to_a_daemon_thread_that_works(cluster, namespace, source):
+    program = f"""
+import threading, time, holdfast
+standby = holdfast.Client({cluster.text!r}, namespace={namespace!r}).standby("s", "m", ttl={NEVER})
+began = threading.Event()
+work = lambda turn: (began.set(), time.sleep({NEVER}))
+threading.Thread(target=standby.run, args=[work], daemon=True).start()
+began.wait()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=HANG)
+    assert source.token is not None
+
+
+# guarantee: fork-and-signal-safety
+def test_a_forked_child_does_not_end_the_turn(client, source):
+    def work(turn):
+        def child():
+            standby.stop()
+            assert turn.wait_stopping()
+            client.close()
+
+        return in_child(child), turn.is_stopping, source.token == turn.fence.token
+
+    standby = client.standby("s", "m", ttl=NEVER)
+    assert standby.run(work) == (0, False, True)
+
+
+def test_an_earlier_lease_of_the_name_is_outwaited(client, caplog):
+    caplog.set_level(logging.INFO, "holdfast")
+    earlier = client.masters.open_lease("m", Instance.random(), NEVER)
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(client.standby("s", "m", ttl=NEVER).run, lambda _: "worked")
+        wait_until(lambda: "waits for an earlier lease" in caplog.text, "it waits")
+        client.masters.close_lease(earlier.id)
+        assert running.result(HANG) == "worked"
+
+
+def test_a_name_that_another_process_renews_is_an_error(client):
+    with client.hold_lease("m", Instance.random(), lasting(0.5)) as other:
+        other._core.renew_every(0.1)
+        with pytest.raises(LeaseHeld, match="give this one another name"):
+            client.standby("s", "m").run(pytest.fail)
+
+
+def test_what_would_fail_again_is_not_waited_out(client, cluster, tmp_path):
+    for standby, error in [
+        (client.standby("", "m"), BadRequest),
+        (client.standby("s", ""), BadRequest),
+        (client.standby("s", "m", ttl=0), BadRequest),
+        (client.standby("s", "m", grace=11), BadRequest),
+        (Client("127.0.0.1:port").standby("s", "m"), NotApplied),
+        (cluster.client(credential=tmp_path / "missing").standby("s", "m"), AccessDenied),
+    ]:
+        with pytest.raises(error):
+            standby.run(pytest.fail)
+
+
+@in_flavours(Asyncio)
+async def test_wrong_arguments_are_named(own, client):
+    for call, message in [
+        (lambda: own.standby(1, "m"), "source is of type int"),
+        (lambda: own.standby("s", "m", ttl="10s"), "ttl is of type str"),
+        (lambda: own.standby("s", "m", on_overdue=1), "on_overdue is of type int"),
+        (lambda: own.standby("s", "m").run(None), "work is None"),
+        (lambda: own.standby("s", "m").run(id), "define it with `async def`"),
+        (lambda: client.standby("s", "m").run(got), "use holdfast.aio"),
+    ]:
+        with pytest.raises(TypeError, match=message):
+            await got(call())

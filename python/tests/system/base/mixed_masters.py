@@ -1,0 +1,121 @@
+"""Masters in Rust, in each flavour of Python and in the shell, which log their steps to one file.
+
+Each master is named after its kind, and reaches the nodes through its own proxies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from holdfast import HoldfastError
+from tests.support.checkout import ROOT, binary, library_user
+from tests.support.claims import queue_of
+from tests.support.cluster import Cluster, wait_until
+from tests.support.proxy import Proxies, Proxy
+from tests.support.scale import HANG
+
+KINDS = ("blocking", "rust", "twisted", "shell", "asyncio")
+SOURCE = "git-main"
+
+# It makes no write, which would hang during an outage until the shell is killed.
+_SCRIPT = """
+trap 'stopping=yes' TERM
+while [ -z "${stopping:-}" ]; do
+  echo "begin shell $HOLDFAST_FENCE $(date +%s.%N)" >>"$2"
+  sleep "$1"
+  echo "end shell $HOLDFAST_FENCE $(date +%s.%N)" >>"$2"
+done
+"""
+
+
+class Line(NamedTuple):
+    """The begin or the end of a step."""
+
+    word: str
+    name: str
+    token: int
+    time: float
+
+
+class MixedMasters(contextlib.ExitStack):
+    """The masters of a cluster whose nodes advertise no address that works."""
+
+    def __init__(self, cluster: Cluster, directory: Path, ttl: float, step: float) -> None:
+        super().__init__()
+        self.cluster, self.ttl, self.step = cluster, ttl, step
+        self.client = self.enter_context(cluster.direct_client())
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.proxies = {
+            name: Proxies(self.enter_context(Proxy(address)) for address in cluster.direct)
+            for name in KINDS
+        }
+        self._directory = directory
+        self._steps = directory / "steps"
+        self._steps.touch()
+
+    def start(self, name: str) -> None:
+        environment = {
+            **self.cluster.environment,
+            "HOLDFAST_ENDPOINTS": ",".join(proxy.address for proxy in self.proxies[name]),
+            "PYTHONPATH": str(ROOT / "python"),
+        }
+        if self.cluster.credential:
+            environment["HOLDFAST_CREDENTIAL"] = str(self.cluster.credential)
+        with open(self._directory / f"{name}.log", "ab") as log:
+            process = subprocess.Popen(self._command(name), env=environment, stdout=log, stderr=log)
+        self.processes[name] = process
+        self.callback(process.wait, HANG)
+        self.callback(process.kill)
+
+    def output(self, name: str) -> str:
+        return (self._directory / f"{name}.log").read_text()
+
+    def lines(self) -> list[Line]:
+        rows = (line.split() for line in self._steps.read_text().split("\n")[:-1])
+        return [Line(word, name, int(token), float(time)) for word, name, token, time in rows]
+
+    def newest(self) -> Line:
+        """The last line of the latest turn."""
+        return max(self.lines(), key=lambda line: (line.token, line.time))
+
+    def turn_after(self, token: int) -> Line:
+        """Waits for the first line of a later turn."""
+        later = self.until(lambda: [one for one in self.lines() if one.token > token], "one works")
+        return later[0]
+
+    def wait_until_settled(self) -> None:
+        """Waits until one master has just begun a step, and all others stand by."""
+
+        def all_wait() -> bool:
+            with contextlib.suppress(HoldfastError):
+                source = self.client.changesources.find_id(SOURCE)
+                return len(queue_of(self.client, source)) == len(self.processes) - 1
+            return False
+
+        self.until(all_wait, "all others stand by")
+        seen = len(self.lines())
+        self.until(lambda: "begin" in [one.word for one in self.lines()[seen:]], "a step begins")
+
+    def until(self, condition: Callable[[], Any], what: str) -> Any:
+        """Waits for a condition, while no master may exit."""
+
+        def check() -> Any:
+            for name, process in self.processes.items():
+                assert process.poll() is None, f"{name} has exited:\n{self.output(name)}"
+            return condition()
+
+        return wait_until(check, lambda: "\n".join([what, *map(self.output, self.processes)]))
+
+    def _command(self, name: str) -> list[str]:
+        work = [str(self.step), str(self._steps)]
+        if name == "shell":
+            claim = ["changesource", "claim", SOURCE, "--as=shell", f"--ttl={self.ttl:g}s"]
+            return [binary(), *claim, "--rejoin", "--", "sh", "-c", _SCRIPT, "sh", *work]
+        python = [sys.executable, str(Path(__file__).with_name("stepper.py")), name]
+        program = [library_user(), "master"] if name == "rust" else python
+        return [*program, SOURCE, name, str(self.ttl), *work]

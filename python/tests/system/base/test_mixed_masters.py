@@ -1,0 +1,162 @@
+"""Masters of all kinds share a change source: no two steps overlap, and one always works again."""
+
+# guarantee: one-owner
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections import defaultdict
+
+import pytest
+
+from tests.support.checkout import TARGET, binary
+from tests.support.cluster import QUICK_ELECTIONS, run_cluster
+from tests.support.hidden import HiddenCluster
+from tests.support.proxy import Flow
+from tests.support.scale import HANG, STALL, bound, is_timed, report, scale, summary
+from tests.support.secured import SecuredCluster
+from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters
+
+TTL, STEP = scale((10.0, 1.5), (5.0, 0.3))
+
+
+class OldCluster(HiddenCluster):
+    """Its nodes know no planned moves."""
+
+    def _program(self) -> str:
+        program = TARGET / "releases/0.8.0/holdfast"
+        assert program.exists(), f"{program} is missing; run scripts/dev/old-binaries --build"
+        return str(program)
+
+
+class Events:
+    """Each event begins and ends with one master at work, and the others in the queue."""
+
+    def __init__(self, masters):
+        self.masters, self.cluster = masters, masters.cluster
+        self.delays = defaultdict(list)
+        self.moved = set()
+        """The tokens of the turns that a move has ended."""
+        self.terminated = set()
+
+    def start_without_a_cluster(self):
+        self.cluster.kill()
+        for name in KINDS:
+            self.masters.start(name)
+        for name in ("blocking", "asyncio", "twisted"):
+            self.masters.until(lambda n=name: self.masters.output(n), "it logs the outage")
+        self._bring_cluster_back(0)
+
+    def move_to(self, name):
+        """Repeats the move while it meets the place of a lease that its holder has lost."""
+        environment = {**self.cluster.environment, "HOLDFAST_ENDPOINTS": self.cluster.text}
+        if self.cluster.credential:
+            environment["HOLDFAST_CREDENTIAL"] = str(self.cluster.credential)
+
+        def is_owner():
+            self.masters.wait_until_settled()
+            old = self.masters.newest()
+            if old.name != name:
+                move = [binary(), "changesource", "move", SOURCE, name]
+                self.moved.add(old.token)
+                if subprocess.run(move, env=environment, timeout=2 * HANG).returncode == 0:
+                    self.masters.turn_after(old.token)
+            return old.name == name
+
+        self.masters.until(is_owner, f"{name} works")
+
+    def cut_off(self, owner):
+        proxies = self.masters.proxies[owner.name]
+        proxies.flow(up=Flow.DROP, down=Flow.DROP)
+        self._expect_turn("a cut-off", owner.token, TTL + 1)
+        for proxy, address in zip(proxies, self.cluster.direct):
+            proxy.lead_to(address)
+
+    def kill(self, owner):
+        self.masters.processes[owner.name].kill()
+        self.masters.start(owner.name)
+        self._expect_turn("kill -9", owner.token, TTL + 1)
+
+    def terminate(self, owner):
+        process = self.masters.processes.pop(owner.name)
+        process.terminate()
+        self.terminated.add(owner.token)
+        self._expect_turn("SIGTERM", owner.token, STEP + 1)
+        assert process.wait(HANG) == 0, self.masters.output(owner.name)
+        self.masters.start(owner.name)
+
+    def outage(self, _):
+        self.cluster.kill()
+        time.sleep(scale(1.5, 1.0) * TTL)
+        self._bring_cluster_back(self.masters.newest().token)
+
+    def kill_leader(self, _):
+        self.cluster.kill(self.cluster.leader())
+        self.masters.wait_until_settled()
+        self.cluster.up()
+
+    def _bring_cluster_back(self, token):
+        self.cluster.up()
+        self._expect_turn("the cluster's return", token, 2.0)
+
+    def _expect_turn(self, event, token, seconds):
+        began = time.time()
+        delay = self.masters.turn_after(token).time - began
+        self.delays[event].append(delay)
+        assert delay < bound(seconds), event
+
+
+def hand_overs(lines):
+    """The last line of each turn, with the time until the first line of any later turn."""
+    for token in sorted({line.token for line in lines})[:-1]:
+        last = [line for line in lines if line.token == token][-1]
+        yield last, min(line.time for line in lines if line.token > token) - last.time
+
+
+@pytest.mark.parametrize(
+    ("kind", "rounds"),
+    [
+        pytest.param(HiddenCluster, scale(10, 1), id="plain"),
+        pytest.param(SecuredCluster, 1, id="secured", marks=pytest.mark.full),
+        pytest.param(OldCluster, 1, id="0.8.0", marks=pytest.mark.full),
+    ],
+)
+def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, request):
+    with run_cluster(3, QUICK_ELECTIONS, kind) as cluster:  # noqa: SIM117 - for Python 3.9
+        with MixedMasters(cluster, tmp_path, TTL, STEP) as masters:
+            events = Events(masters)
+            events.start_without_a_cluster()
+            faults = [
+                events.cut_off,
+                events.kill,
+                events.terminate,
+                events.kill_leader,
+                events.outage,
+            ]
+            for nth in range(rounds):
+                for name in KINDS:
+                    events.move_to(name)
+                # In five rounds, each fault hits each kind of owner.
+                for place, fault in enumerate(faults, nth):
+                    events.move_to(KINDS[place % len(KINDS)])
+                    fault(masters.newest())
+            masters.wait_until_settled()
+            counted = masters.client.state.object(SOURCE, "Poller").get("steps")
+            lines = masters.lines()
+
+    assert 0 < counted <= sum(line.word == "begin" and line.name != "shell" for line in lines)
+    for last, gap in hand_overs(lines):
+        if last.token in events.moved and kind is OldCluster:
+            events.delays["the last step of a forced move"].append(gap)
+        elif last.token in events.moved | events.terminated:
+            assert (last.word, gap > 0) == ("end", True), (last, gap)
+            events.delays["the last step of a planned stop"].append(gap)
+        else:
+            # Only a clock ends this turn, and a loaded machine may stall its master.
+            assert gap > (0 if is_timed() else -STALL), (last, gap)
+            events.delays["the last step before a fault"].append(gap)
+    for event, delays in events.delays.items():
+        report(
+            f"mixed masters, {request.node.callspec.id}: next turn after {event}", summary(delays)
+        )

@@ -1,0 +1,171 @@
+"""A standby under faults of its cluster, the masters that the manual shows, and their costs."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import queue
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from holdfast import AccessDenied, Applied, StaleFence
+from tests.support.checkout import ROOT
+from tests.support.claims import queue_of, token_of
+from tests.support.cluster import run_cluster, wait_until
+from tests.support.guide import blocks
+from tests.support.hidden import HiddenCluster
+from tests.support.patience import hurried, wait_until_attached
+from tests.support.proxy import Flow
+from tests.support.scale import HANG, NEVER, bound, is_timed, lasting, report, scale, summary
+from tests.system.base.mixed_masters import SOURCE, MixedMasters
+
+
+@contextlib.contextmanager
+def running(standby):
+    """Runs idle work on a thread. Yields a function that waits for the next turn, and the run."""
+    turns = queue.SimpleQueue()
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(standby.run, lambda turn: (turns.put(turn), turn.wait_stopping()))
+        try:
+            yield lambda: turns.get(timeout=HANG), run
+        finally:
+            standby.stop()
+
+
+@contextlib.contextmanager
+def program(cluster, namespace, *arguments):
+    environment = {
+        **cluster.environment,
+        "HOLDFAST_ENDPOINTS": cluster.text,
+        "HOLDFAST_NAMESPACE": namespace,
+        "PYTHONPATH": str(ROOT / "python"),
+    }
+    with subprocess.Popen([sys.executable, *arguments], env=environment) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+# guarantee: lost-claims-are-reported
+def test_with_a_grace_an_owner_that_is_cut_off_stops_long_before_its_ttl():
+    grace = lasting(2.0)
+    with run_cluster(1, kind=HiddenCluster) as cluster, cluster.client() as client:
+
+        def work(turn):
+            life, values = turn._core.claim.lease.life, turn.state.object("a", "A")
+            values.set("key", 1)
+            wait_until_attached(life)
+            cluster.proxies.flow(up=Flow.HOLD)
+            assert turn.wait_stopping(HANG)
+            left = life.remaining()
+            standby.stop()
+            with pytest.raises(StaleFence, match="turn is over") as ended:
+                values.set("key", 2)
+            cluster.mend()
+            return left, ended.value.applied
+
+        standby = client.standby("s", "m", ttl=NEVER, grace=grace)
+        left, applied = standby.run(work)
+    assert grace / 5 - bound(0.05) < left <= grace / 5
+    assert applied is Applied.UNKNOWN or not is_timed()
+
+
+def test_an_outage_is_logged_once_and_a_new_cluster_is_joined(caplog):
+    caplog.set_level(logging.DEBUG, "holdfast")
+    with run_cluster(1) as cluster, cluster.client() as client:
+        cluster.kill()
+        with running(client.standby("s", "m", ttl=lasting(1.0))) as (next_turn, _):
+            with hurried(0.1, client):
+                wait_until(lambda: caplog.text.count("m tries again") >= 3, "it keeps trying")
+            warnings = [one.message for one in caplog.records if one.levelno >= logging.WARNING]
+            assert ["waits for the cluster" in one for one in warnings] == [True]
+            cluster.up()
+            old = next_turn()
+            cluster.replace()
+            assert next_turn().state.object("a", "A").set("key", 1) == 1
+            assert old.is_stopping
+
+
+def test_a_credential_that_is_removed_ends_the_run(secured):
+    client = secured.client(credential=secured.add_client("app", "--namespace", "default"))
+    with running(client.standby("s", "m", ttl=lasting(1.0))) as (next_turn, run):
+        next_turn()
+        secured.run("clients", "remove", "app")
+        assert isinstance(run.exception(HANG), AccessDenied)
+
+
+@pytest.mark.parametrize("file", ["master.py", "master_asyncio.py", "master_twisted.py", "example"])
+def test_the_masters_of_the_manual_work_and_release_at_sigterm(file, cluster, client):
+    if file == "example":
+        code = (ROOT / "python/examples/master.py").read_text()
+        source, class_name, key = "counter", "Example", "last"
+    else:
+        [code] = [one.code for one in blocks(ROOT / "docs/guides/python.md") if one.file == file]
+        source, class_name, key = "git-main", "Poller", "polls"
+    with program(cluster, client.namespace, "-c", code, "a") as master:
+        wait_until(lambda: client.state.object(source, class_name).get(key, None), "it works")
+        master.terminate()
+        assert master.wait(HANG) == 0
+    assert token_of(client, client.changesources.find_id(source)) is None
+
+
+@pytest.mark.timed
+def test_the_next_turn_starts_within_100_ms(three_nodes, tmp_path):
+    names, gaps = ["blocking", "asyncio", "twisted"], []
+    with MixedMasters(three_nodes, tmp_path, ttl=10.0, step=0.05) as masters:
+        for name in names:
+            masters.start(name)
+        for _ in range(scale(60, 12)):
+            masters.wait_until_settled()
+            old = masters.newest()
+            three_nodes.run("changesource", "move", SOURCE, names[names.index(old.name) - 1])
+            began = masters.turn_after(old.token).time
+            gaps.append(began - max(one.time for one in masters.lines() if one.token == old.token))
+    report("Python standby: from the end of a turn to the next one", summary(gaps))
+    assert 0 < min(gaps) <= max(gaps) < bound(0.1)
+
+
+IDLE = {
+    "standby": "client.standby(source, name).run(lambda turn: turn.wait_stopping())",
+    "hold_claim": "client.hold_lease(name, Instance.random(), 10.0)"
+    ".hold_claim(client.changesources.find_id(source)).wait_lost()",
+}
+PRELUDE = """import sys
+from holdfast import Client
+from holdfast.instance import Instance
+client, (source, name) = Client(), sys.argv[1:]
+"""
+
+
+def cpu_seconds(process):
+    threads = Path(f"/proc/{process.pid}/task").glob("*/schedstat")
+    return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
+
+
+@pytest.mark.timed
+def test_an_idle_standby_costs_no_more_than_hold_claim(cluster, client):
+    seconds, processes = scale(60, 20), {}
+    with contextlib.ExitStack() as stack:
+        for role, is_ready in (("owner", token_of), ("waiter", queue_of)):
+            for way, line in IDLE.items():
+                arguments = ["-c", PRELUDE + line, way, f"{way}-{role}"]
+                processes[way, role] = stack.enter_context(
+                    program(cluster, client.namespace, *arguments)
+                )
+                source = client.changesources.find_id(way)
+                wait_until(partial(is_ready, client, source), f"it is the {role}")
+        time.sleep(4)  # Until each has opened its watches, and renewed once.
+        before = {key: cpu_seconds(one) for key, one in processes.items()}
+        time.sleep(seconds)
+        used = {key: (cpu_seconds(one) - before[key]) / seconds for key, one in processes.items()}
+    for (way, role), share in used.items():
+        report(f"Python, idle {role} with {way}", f"{share * 1000:.2f} ms of CPU time a second")
+    for role in ("owner", "waiter"):
+        assert 0 < used["standby", role] < 1.25 * used["hold_claim", role]
