@@ -37,12 +37,8 @@ def main(arguments: list[str]) -> int:
         case ["guarantees"]:
             guarantees.write_page(Parts())
         case ["verify"]:
-            parts = Parts()
-            problems += [
-                *source.undeclared_modules(),
-                *parts.problems(),
-                *guarantees.problems(parts),
-            ]
+            problems += source.undeclared_modules()
+            problems += [*Parts().problems(), *guarantees.problems(Parts())]
         case _:
             sys.exit(f"run_checks.py: unknown command: {' '.join(arguments)}")
     sys.stdout.writelines(f"{line}\n" for line in lines + problems)

@@ -24,7 +24,7 @@ def take(parts: Parts, part: str | None = None) -> None:
     for test, is_ignored in source.rust_tests():
         may_rest = not os.environ.get("HOLDFAST_SCALE") or parts.of(test) == LEFT_OUT
         tests.append(Result(test, "left out" if is_ignored and may_rest else "not run"))
-    # The source gives only the start of these ids.
+    # For Python and doctests the source gives only the start of an id. Add those that begin no id.
     starts = {re.sub(r"(::\w+).*| - .*", r"\1", one.test) for one in tests + runs.read("results")}
     tests += [Result(x, "not run") for x in {*source.python_tests(), *source.doctests()} - starts]
     if part:
@@ -49,11 +49,10 @@ def differences() -> Iterator[str]:
 def _collect() -> list[Result]:
     """All cases of the Python tests at this scale, as pytest finds them before any filter."""
     runs.file_of("inventory").write_text("")
-    variables = {"HOLDFAST_RESULTS": str(runs.file_of("inventory").resolve()), "PYTEST_ADDOPTS": ""}
+    file = runs.file_of("inventory").resolve()
+    variables = {**os.environ, "HOLDFAST_RESULTS": str(file), "PYTEST_ADDOPTS": ""}
     for name, paths in _COLLECTIONS.items():
         subprocess.check_call(["scripts/dev/python-environment", name])
         command = f"../target/python/{name}/bin/python -m pytest --collect-only -qq {paths}"
-        subprocess.check_output(
-            command.split(), cwd="python", env=os.environ | variables, text=True
-        )
+        subprocess.check_output(command.split(), cwd="python", env=variables, text=True)
     return runs.read("inventory")

@@ -32,23 +32,20 @@ class Parts:
         file = tomllib.loads(FILE.read_text())
         self.named = {name: Part(**table) for name, table in file["parts"].items()}
         self._rules = [(prefix, "", LEFT_OUT) for prefix in file[LEFT_OUT]]
-        self._rules += [
-            (x, one.having, name) for name, one in self.named.items() for x in one.tests
-        ]
+        for name, part in self.named.items():
+            self._rules += [(prefix, part.having, name) for prefix in part.tests]
         self._rules.sort(key=lambda rule: (-len(rule[0]), not rule[1]))
 
     def of(self, test: str) -> str | None:
         """The name of the part that runs the test with this id, or ``LEFT_OUT``."""
-        names = (
-            name for start, word, name in self._rules if test.startswith(start) and word in test
-        )
-        return next(names, None)
+        for prefix, having, name in self._rules:
+            if test.startswith(prefix) and having in test:
+                return name
+        return None
 
     def python_paths(self, name: str) -> list[str]:
         """Where a part has its Python tests."""
-        return [
-            x.removeprefix("python ") for x in self.named[name].tests if x.startswith("python ")
-        ]
+        return [x.partition(" ")[2] for x in self.named[name].tests if x.startswith("python ")]
 
     def steps(self, name: str) -> list[str]:
         """The shell commands of a part."""
