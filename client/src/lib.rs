@@ -1,16 +1,15 @@
 //! Client library of Holdfast: state and ownership that several programs share.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), holdfast_client::Error> {
-//! use holdfast_client::{Client, ClientConfig};
-//!
-//! let client = Client::connect(ClientConfig::new(["127.0.0.1:7480", "127.0.0.1:7490"]));
-//! let state = client.state();
-//! let object = state.get_object_id("scheduler-1", "Scheduler").await?;
-//! let written = state.set(object, "last_build", b"17").await?;
-//! assert!(written.written);
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = holdfast_client::Client::from_env()?;
+//! let nightly = client.state().object("nightly", "Scheduler");
+//! nightly.set("last_build", &17).await?;
+//! assert_eq!(nightly.get("last_build").await?, Some(17));
 //! # Ok(()) }
 //! ```
+//!
+//! [`State::object`] keeps state as JSON, and [`Client::standby`] makes a program a master that fails over.
 //!
 //! # The model
 //! A [`Client`] starts with some endpoints and learns the others. The client finds the leader from the answers of the
@@ -37,12 +36,10 @@
 //! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
-//! 2. `lease`: leases, locks and the right to create a value, kept alive in the background
+//! 2. `lease`: masters, leases, locks and the right to create a value, kept alive in the background
 //! 3. `api`: a typed wrapper for each gRPC service, and watches
 //! 4. `engine`: [`Client`], with its calls, sessions and connections
 //! 5. `base`: errors, settings, clocks and deadlines
-//!
-//! The cluster stores values as plain bytes, so encoding them is up to the application.
 
 mod api;
 mod base;

@@ -30,6 +30,7 @@ pub use masters::{HeldBy, Lease, Master, Masters, OpenedLease, Renewal};
 pub use moves::{Move, MoveStage};
 pub use removal::Removal;
 pub(crate) use state::ROUNDS_AT_ONCE;
+pub use state::json_object::{JsonError, JsonObject};
 pub use state::listing::{Object, Page};
 pub use state::transfer::{Export, Row};
 pub use state::{Created, State, StateItem, Value, Written};

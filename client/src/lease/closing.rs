@@ -4,18 +4,21 @@
 //! shuts down before the task has finished, the runtime drops the task and the connections. The task's destructor then
 //! closes the lease, through `exit`.
 
+use std::sync::Arc;
+
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::exit::call_at_exit;
 use super::expiry::Loss;
 use super::holder::LeaseHolder;
+use super::renewal::Held;
 use crate::base::{BootTime, Error};
 use crate::engine::Client;
 
 /// A lease that its holder has given up, but that the cluster has not ended yet.
 struct Closing {
-    holder: LeaseHolder,
+    held: Arc<Held>,
     /// When the task started.
     began: Option<BootTime>,
     is_done: bool,
@@ -26,30 +29,35 @@ impl LeaseHolder {
     /// Like [`LeaseHolder::close`], but runs in a background task; see [`Closing`].
     pub(super) fn close_in_background(self) -> Result<JoinHandle<Result<(), Error>>, Error> {
         self.check()?;
-        self.held.expiry.end(Loss::Closed);
-        let (runtime, awaited) = (self.held.runtime.clone(), self.held.client.begin_closing());
-        let closing = Closing { holder: self, began: None, is_done: false, _awaited: awaited };
-        Ok(runtime.spawn(closing.run()))
+        Ok(self.held.clone().close_in_background())
+    }
+}
+
+impl Held {
+    pub(super) fn close_in_background(self: Arc<Self>) -> JoinHandle<Result<(), Error>> {
+        self.expiry.end(Loss::Closed);
+        let (runtime, awaited) = (self.runtime.clone(), self.client.begin_closing());
+        runtime.spawn(Closing { held: self, began: None, is_done: false, _awaited: awaited }.run())
     }
 }
 
 impl Closing {
     async fn run(mut self) -> Result<(), Error> {
         self.began = Some(BootTime::now());
-        let closed = self.holder.held.close().await;
+        let closed = self.held.close().await;
         self.is_done = true;
         closed.map(drop).inspect_err(|error| self.log(error))
     }
 
     fn log(&self, error: &dyn std::error::Error) {
-        let lease = self.holder.lease().id;
+        let lease = self.held.lease.id;
         tracing::debug!(lease, %error, "cannot close the lease; it ends when its ttl has passed");
     }
 }
 
 impl Drop for Closing {
     fn drop(&mut self) {
-        let held = &self.holder.held;
+        let held = &self.held;
         let close = async |client: Client| client.masters().close_lease(held.lease.id).await;
         if !self.is_done
             && let Err(error) = call_at_exit(held, self.began, close)

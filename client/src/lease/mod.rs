@@ -7,6 +7,7 @@
 //!   `exit` makes the last call when a runtime shuts down.
 //! - A claim: `held_claim` is the handle, `audit` notices a move, and `release` frees the claim.
 //!   `move_listener` lets a move wait for the owner.
+//! - `standby` is a whole master, which opens leases and holds claims by itself.
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
 //! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
 
@@ -28,6 +29,7 @@ mod named_lock;
 mod queue;
 mod release;
 mod renewal;
+mod standby;
 
 pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use expiry::Loss;
@@ -37,3 +39,6 @@ pub use holder::{LeaseHolder, Opened};
 pub use lock_request::UNLIMITED;
 pub use move_listener::MoveListener;
 pub use named_lock::NamedLock;
+#[doc(hidden)]
+pub use standby::candidate;
+pub use standby::{Standby, Turn};

@@ -4,11 +4,12 @@
 //! its watch has an event or fails, so it misses nothing. Below feature level 6 it repeats the call once in each ttl,
 //! so that it starts to answer after an upgrade.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_filter::What;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -16,7 +17,7 @@ use super::held_claim::HeldClaim;
 use super::holder::LeaseHolder;
 use super::renewal::{Held, pause};
 use crate::api::{Fence, Watch};
-use crate::base::{BootTime, Error, locked};
+use crate::base::{BootTime, Error};
 use crate::engine::{Client, Resource};
 
 /// Tells an owner when a move asks for its change source; see [`LeaseHolder::hold_claim_until_moved`]. While the
@@ -31,7 +32,7 @@ pub struct MoveListener {
 struct Claim {
     held: Arc<Held>,
     fence: Fence,
-    deadline: Mutex<Option<BootTime>>,
+    deadline: watch::Sender<Option<BootTime>>,
 }
 
 impl LeaseHolder {
@@ -46,7 +47,8 @@ impl LeaseHolder {
         change_source: i64,
     ) -> Result<(HeldClaim, MoveListener), Error> {
         let fence = Fence { change_source, token: 0 };
-        let mut claim = Claim { held: self.held.clone(), fence, deadline: Mutex::default() };
+        let mut claim =
+            Claim { held: self.held.clone(), fence, deadline: watch::Sender::new(None) };
         claim.answer(false).await?;
         let held = self.hold_claim(change_source).await?;
         claim.fence = held.fence();
@@ -60,7 +62,12 @@ impl MoveListener {
     /// The time at which a move will take the claim by force; `None` if no move has begun. Never waits.
     #[must_use]
     pub fn deadline(&self) -> Option<BootTime> {
-        *locked(&self.claim.deadline)
+        *self.claim.deadline.borrow()
+    }
+
+    /// Wakes its reader whenever the deadline may have changed.
+    pub(super) fn deadlines(&self) -> watch::Receiver<Option<BootTime>> {
+        self.claim.deadline.subscribe()
     }
 
     /// Tells the mover that the work did not stop in time, and was killed. Call it before the release.
@@ -137,8 +144,7 @@ impl Claim {
             answered => answered?,
         };
         let newest = answer.release_within_ms.map(|ms| began + Duration::from_millis(ms));
-        let mut deadline = locked(&self.deadline);
-        *deadline = deadline.iter().copied().chain(newest).min();
+        self.deadline.send_modify(|at| *at = at.iter().copied().chain(newest).min());
         Ok(answer.header.map(|header| header.revision))
     }
 }

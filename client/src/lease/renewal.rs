@@ -69,7 +69,7 @@ impl Held {
         self.client.with_timeout(self.client.call_timeout().min(left))
     }
 
-    fn is_cluster_replaced(&self) -> bool {
+    pub(super) fn is_cluster_replaced(&self) -> bool {
         self.client.pool().other_cluster(self.cluster.as_ref()).is_some()
     }
 

@@ -1,12 +1,14 @@
 //! Object state: the key/value pairs of named objects.
 //!
-//! Objects are identified by `(name, class)`. The cluster treats values as bytes, and Buildbot's masters store JSON in
-//! them by convention. Each key records the revision that last wrote it.
+//! Objects are identified by `(name, class)`. The cluster treats values as bytes, and `json_object` stores JSON in
+//! them, as Buildbot and the command do. Each key records the revision that last wrote it.
 //!
 //! The cluster limits values to 1 MiB and names to 1 KiB. The transport would reject a very large value before a node
 //! could answer with an error that names the limit. So the client checks the value size too.
 
 mod edit;
+mod finite;
+pub(super) mod json_object;
 pub(super) mod listing;
 pub(super) mod transfer;
 
@@ -260,14 +262,26 @@ impl State {
         name: &str,
         mut change: impl FnMut(Option<&[u8]>) -> B,
     ) -> Result<Written, Error> {
-        let deadline = Deadline::after(self.client.call_timeout());
-        let mut seen = self.get(object, name).await?.map(|value| (value.bytes, value.mod_revision));
+        let (deadline, seen) = (self.deadline(), self.get(object, name).await?);
+        self.update_from(object, name, seen, deadline, |old| Ok(change(old).into())).await
+    }
+
+    /// The rounds of an update, which begin with the value `seen`.
+    async fn update_from<E: From<Error>>(
+        &self,
+        object: i64,
+        name: &str,
+        seen: Option<Value>,
+        deadline: Deadline,
+        mut change: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, E>,
+    ) -> Result<Written, E> {
+        let mut seen = seen.map(|value| (value.bytes, value.mod_revision));
         for round in 0_u32.. {
             let (old, if_revision) = match &seen {
                 Some((bytes, mod_revision)) => (Some(bytes.as_slice()), *mod_revision),
                 None => (None, 0),
             };
-            let new = change(old).into();
+            let new = change(old)?;
             let remaining = deadline.remaining();
             if remaining.is_zero() {
                 break;
@@ -284,7 +298,8 @@ impl State {
             }
         }
         let summary = format!("other writes kept changing {name:?}");
-        Err(Error::NotApplied { cause: Cause { summary, attempts: Vec::new() }, header: None })
+        let cause = Cause { summary, attempts: Vec::new() };
+        Err(Error::NotApplied { cause, header: None }.into())
     }
 
     /// Deletes a value; returns whether it existed.
@@ -317,6 +332,10 @@ impl State {
         }
     }
 
+    fn deadline(&self) -> Deadline {
+        Deadline::after(self.client.call_timeout())
+    }
+
     fn namespace(&self) -> String {
         self.client.namespace().to_owned()
     }
@@ -337,25 +356,30 @@ impl State {
         }
     }
 
-    async fn get_with(&self, object: i64, name: &str, local: bool) -> Result<Option<Value>, Error> {
+    async fn send_get(
+        &self,
+        object: i64,
+        name: &str,
+        local: bool,
+    ) -> Result<proto::GetStateResponse, Error> {
         let request = proto::GetStateRequest {
             read: self.client.read_options().or(Some(proto::ReadOptions { local })),
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
         };
-        let response = self.client.read(request).await?;
+        self.client.read(request).await
+    }
+
+    async fn get_with(&self, object: i64, name: &str, local: bool) -> Result<Option<Value>, Error> {
+        let response = self.send_get(object, name, local).await?;
         if response.is_object_gone && self.client.note_removed(object) {
             tracing::warn!(
                 "object {object} was removed, or is not of namespace {}, so it has no values; look its name up again",
                 self.client.namespace()
             );
         }
-        Ok(response.found.then(|| Value {
-            bytes: response.value,
-            mod_revision: response.mod_revision,
-            revision: response.header.map_or(0, |header| header.revision),
-        }))
+        Ok(Value::found_in(response))
     }
 
     async fn set_with(
@@ -428,6 +452,16 @@ impl State {
             fence: self.wire_fence(fence)?,
         };
         Ok(self.client.write_fenced(request.fence.clone(), request).await?.deleted)
+    }
+}
+
+impl Value {
+    fn found_in(response: proto::GetStateResponse) -> Option<Value> {
+        response.found.then(|| Value {
+            bytes: response.value,
+            mod_revision: response.mod_revision,
+            revision: response.header.map_or(0, |header| header.revision),
+        })
     }
 }
 

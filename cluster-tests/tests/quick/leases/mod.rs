@@ -4,3 +4,4 @@ mod cancelled;
 mod held_claim;
 mod queue;
 mod site;
+mod standby;

@@ -5,6 +5,7 @@ mod exclusive;
 mod export;
 pub(crate) mod fences;
 mod follow;
+mod json;
 pub(crate) mod races;
 mod removal;
 pub(crate) mod watch;

@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Event, Watch, WatchFilter, WatchOptions};
-use holdfast_cluster_tests::{
-    Child, Cluster, HANG, LONG_TTL, Options, bound, millis, report, scale,
-};
+use holdfast_cluster_tests::{Child, Cluster, HANG, LONG_TTL, Options, millis, report, scale};
 use rustix::process::Signal;
 use tokio::time::{Instant, timeout};
 
 /// Long enough for a master on a busy machine to keep its lease.
 const TTL: Duration = Duration::from_secs(6);
 
-// guarantee: lost-claims-are-reported, fenced-writes
+// guarantee: work-stops-first, fenced-writes
 #[tokio::test(flavor = "multi_thread")]
 async fn no_unit_is_skipped_or_done_twice() -> anyhow::Result<()> {
     let mut site = Site::start(millis(20), TTL).await?;
@@ -30,7 +28,6 @@ async fn no_unit_is_skipped_or_done_twice() -> anyhow::Result<()> {
         site.masters[&owner].signal(Signal::STOP)?;
         let next = site.next_owner(&owner).await?;
         site.masters[&owner].signal(Signal::CONT)?;
-        site.hear(&owner, "stopped").await?;
 
         site.move_to(&owner).await?;
         owner = site.next_owner(&next).await?;
@@ -41,29 +38,12 @@ async fn no_unit_is_skipped_or_done_twice() -> anyhow::Result<()> {
     Ok(())
 }
 
-// guarantee: lost-claims-are-reported
-#[tokio::test(flavor = "multi_thread")]
-async fn moved_owner_that_writes_nothing_stops_by_its_next_renewal() -> anyhow::Result<()> {
-    let mut site = Site::start(LONG_TTL, TTL).await?;
-    let owner = site.next_owner("").await?;
-    site.move_to(if owner == "a" { "b" } else { "a" }).await?;
-    let moved = Instant::now();
-    site.hear(&owner, "stopped: the claim is lost (Ended)").await?;
-    let took = moved.elapsed();
-    report(
-        "idle example master, renewal every 2 s: move to stop",
-        format!("{} ms", took.as_millis()),
-    );
-    ensure!(took < bound(TTL / 3 + millis(100)), "{took:?}");
-    site.finish().await.map(drop)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn owner_hands_over_at_sigterm() -> anyhow::Result<()> {
     let mut site = Site::start(millis(20), LONG_TTL).await?;
     let owner = site.next_owner("").await?;
     site.masters[&owner].signal(Signal::TERM)?;
-    site.hear(&owner, "handed over").await?;
+    site.hear(&owner, "stopped").await?;
     site.next_owner(&owner).await?;
     site.finish().await.map(drop)
 }

@@ -4,4 +4,5 @@ mod example;
 mod expiry;
 pub(crate) mod grace;
 pub(crate) mod groups;
+mod standby_costs;
 mod stress;

@@ -1,0 +1,241 @@
+//! An object given by name, whose values are JSON.
+//!
+//! The handle keeps the object's id together with the cluster that issued it. It looks the name up again if the id is
+//! refused, and after a miss, because a removed object reads as empty.
+
+use std::sync::{Arc, Mutex};
+
+use holdfast_proto::v1 as proto;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::Code;
+
+use super::{State, Value, Written, finite};
+use crate::base::{Error, locked};
+use crate::engine::ClusterId;
+
+/// How often one call looks the name up again. Each time takes another removal of the object, or another cluster.
+const LOOKUPS_MAX: u32 = 3;
+
+/// The values of one object, as JSON; see [`State::object`]. Clones are cheap.
+///
+/// Reads are linearizable, and create nothing. A write creates the object, also after it was
+/// [removed](crate::Removal) or the cluster was replaced.
+#[derive(Debug, Clone)]
+pub struct JsonObject {
+    state: State,
+    name: Arc<str>,
+    class_name: Arc<str>,
+    /// A std lock, held only to copy or replace the id.
+    known: Arc<Mutex<Option<Id>>>,
+}
+
+/// Why a call of a [`JsonObject`] failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JsonError {
+    /// A call to the cluster failed.
+    #[error(transparent)]
+    Call(#[from] Error),
+    /// The value has no form in JSON, like NaN or a map whose keys are lists.
+    #[error("the value for {key:?} cannot be written as JSON: {cause}")]
+    Encode {
+        /// The key of the value.
+        key: String,
+        /// What is wrong with it.
+        cause: serde_json::Error,
+    },
+    /// The stored value is not JSON, or does not fit the type.
+    #[error("the value of {key:?} is not JSON of the requested type: {cause}")]
+    Decode {
+        /// The key of the value.
+        key: String,
+        /// What is wrong with it.
+        cause: serde_json::Error,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Id {
+    object: i64,
+    cluster: Option<ClusterId>,
+}
+
+impl State {
+    /// Returns the object that the command calls `class_name/name`, with this view's fence. Makes no call.
+    #[must_use]
+    pub fn object(&self, name: &str, class_name: &str) -> JsonObject {
+        let (name, class_name) = (name.into(), class_name.into());
+        JsonObject { state: self.clone(), name, class_name, known: Arc::default() }
+    }
+}
+
+impl JsonObject {
+    /// Returns a value, or `None` if the key or the object does not exist. Null is a value: read it as an `Option`.
+    ///
+    /// # Errors
+    /// [`JsonError::Decode`], and the errors of [`State::get`].
+    pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, JsonError> {
+        self.read(key).await?.map(|(_, value)| decode(key, &value.bytes)).transpose()
+    }
+
+    /// Overwrites a value, unless a concurrent write comes first; see [`State::set`].
+    ///
+    /// # Errors
+    /// [`JsonError::Encode`], and the errors of [`State::set`].
+    pub async fn set<T>(&self, key: &str, value: &T) -> Result<Written, JsonError>
+    where
+        T: Serialize + ?Sized,
+    {
+        let bytes = &encode(key, value)?[..];
+        Ok(self.write(|state, object| async move { state.set(object, key, bytes).await }).await?)
+    }
+
+    /// Returns a value. If there is none, first writes the result of `create`. Racing callers all get the same value.
+    ///
+    /// # Errors
+    /// The errors of [`JsonObject::get`] and [`JsonObject::set`].
+    pub async fn atomic_create<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        create: impl FnOnce() -> T,
+    ) -> Result<T, JsonError> {
+        if let Some(found) = self.get(key).await? {
+            return Ok(found);
+        }
+        let bytes = &encode(key, &create())?[..];
+        let create = |state: State, object| async move { state.create(object, key, bytes).await };
+        decode(key, &self.write(create).await?.value)
+    }
+
+    /// Stores and returns the result of `change`, which gets the current value. It runs again after a concurrent
+    /// write, so it should have no side effects.
+    ///
+    /// # Errors
+    /// The errors of [`JsonObject::get`], [`JsonObject::set`] and [`State::update`].
+    pub async fn update<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        mut change: impl FnMut(Option<T>) -> T,
+    ) -> Result<T, JsonError> {
+        let (deadline, mut lookups) = (self.state.deadline(), 0);
+        loop {
+            let (id, seen) = match self.read(key).await? {
+                Some((id, value)) => (id, Some(value)),
+                None => (self.find_or_create().await?, None),
+            };
+            let mut new = None;
+            let change = |old: Option<&[u8]>| {
+                let old = old.map(|old| decode(key, old)).transpose()?;
+                encode(key, new.insert(change(old)))
+            };
+            match self.view(&id).update_from(id.object, key, seen, deadline, change).await {
+                Err(JsonError::Call(error)) if self.forgets(&error, &mut lookups) => {}
+                done => return done.map(|_| new.expect("a value was written")),
+            }
+        }
+    }
+
+    /// Deletes a value; returns whether it existed.
+    ///
+    /// # Errors
+    /// The errors of [`State::delete`].
+    pub async fn delete(&self, key: &str) -> Result<bool, Error> {
+        let delete = |state: State, object| async move {
+            Ok(state.delete(object, key).await?.then_some(()))
+        };
+        Ok(self.if_present(delete).await.map_err(Error::before_sending)?.is_some())
+    }
+
+    async fn read(&self, key: &str) -> Result<Option<(Id, Value)>, Error> {
+        let read = |state: State, object| async move {
+            state.send_get(object, key, false).await.map(Value::found_in)
+        };
+        self.if_present(read).await
+    }
+
+    /// Makes a call that may miss its key, unless the object does not exist.
+    async fn if_present<T, F: Future<Output = Result<Option<T>, Error>>>(
+        &self,
+        call: impl Fn(State, i64) -> F,
+    ) -> Result<Option<(Id, T)>, Error> {
+        let (mut known, mut missed, mut lookups) = (self.known(), None, 0);
+        loop {
+            let is_fresh = known.is_none();
+            let id = if is_fresh { self.find().await? } else { known.take() };
+            // Ids are never reused, so the same id confirms the miss.
+            let Some(id) = id.filter(|id| missed.as_ref() != Some(id)) else { return Ok(None) };
+            match call(self.view(&id), id.object).await {
+                Ok(None) if !is_fresh => missed = Some(id),
+                Err(error) if self.forgets(&error, &mut lookups) => {}
+                done => return Ok(done?.map(|found| (id, found))),
+            }
+        }
+    }
+
+    async fn write<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: impl Fn(State, i64) -> F,
+    ) -> Result<T, Error> {
+        let mut lookups = 0;
+        loop {
+            let id = self.find_or_create().await?;
+            match call(self.view(&id), id.object).await {
+                Err(error) if self.forgets(&error, &mut lookups) => {}
+                done => return done,
+            }
+        }
+    }
+
+    async fn find(&self) -> Result<Option<Id>, Error> {
+        let request = self.state.object_request(&self.name, &self.class_name, true);
+        match self.state.client.read(request).await {
+            Err(Error::Refused { code: Code::NotFound, .. }) => {
+                *locked(&self.known) = None;
+                Ok(None)
+            }
+            found => Ok(Some(self.remember(found?))),
+        }
+    }
+
+    async fn find_or_create(&self) -> Result<Id, Error> {
+        if let Some(id) = self.known() {
+            return Ok(id);
+        }
+        let request = self.state.object_request(&self.name, &self.class_name, false);
+        Ok(self.remember(self.state.client.write(request).await?))
+    }
+
+    fn known(&self) -> Option<Id> {
+        locked(&self.known).clone()
+    }
+
+    fn remember(&self, found: proto::GetObjectIdResponse) -> Id {
+        let cluster = found.header.map(|header| header.cluster_id).filter(|id| !id.is_empty());
+        let id = Id { object: found.object_id, cluster: cluster.map(ClusterId::from) };
+        locked(&self.known).insert(id).clone()
+    }
+
+    /// Forgets the id if `error` refuses it. Returns whether to repeat the call.
+    fn forgets(&self, error: &Error, lookups: &mut u32) -> bool {
+        if !matches!(error.reason(), Some("UNKNOWN_OBJECT" | "OTHER_CLUSTER")) {
+            return false;
+        }
+        *locked(&self.known) = None;
+        *lookups += 1;
+        *lookups <= LOOKUPS_MAX
+    }
+
+    fn view(&self, id: &Id) -> State {
+        let client = self.state.client.bound_to(id.cluster.clone());
+        State { client, fence: self.state.fence.clone() }
+    }
+}
+
+fn encode<T: Serialize + ?Sized>(key: &str, value: &T) -> Result<Vec<u8>, JsonError> {
+    finite::to_json(value).map_err(|cause| JsonError::Encode { key: key.to_owned(), cause })
+}
+
+fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, JsonError> {
+    serde_json::from_slice(bytes).map_err(|cause| JsonError::Decode { key: key.to_owned(), cause })
+}

@@ -1,0 +1,229 @@
+//! The loop in which a master waits for its change source: through outages, an earlier lease of its name, and the queue.
+//!
+//! `Standby` and `holdfast changesource claim` share it, and differ in their [`Patience`]. Its items are public only for
+//! that command, and may change in any release.
+//!
+//! Invariants:
+//! - Each lease has a new random instance. The same instance would end the name's earlier lease at once, while work may
+//!   still run under it: that of a killed master, or our own if a delayed request arrives.
+//! - A candidate closes only leases that it has opened, and only in `acquire` and `leave`. Dropping it closes nothing,
+//!   because the command abandons a claim whose processes may have survived.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::api::{Claimant, Claimed, HeldBy, Instance};
+use crate::base::{BootTime, Error};
+use crate::engine::Client;
+use crate::lease::expiry::Loss;
+use crate::lease::held_claim::HeldClaim;
+use crate::lease::holder::{LeaseHolder, Opened};
+use crate::lease::move_listener::MoveListener;
+use crate::lease::renewal::{Held, is_passing};
+
+/// Pause before the cluster is asked again, after a failure or while the master's name has a lease.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How often a new owner looks whether an overdue renewal has arrived.
+const TICK: Duration = Duration::from_millis(20);
+/// Timeout for closing a lease. Without an answer, the lease ends after its ttl.
+pub(super) const LEAVE_MAX: Duration = Duration::from_secs(1);
+/// Work gets this fraction of the ttl to stop, or of the grace period if there is one.
+const NOTICE_PART: u32 = 5;
+
+/// A master that wants one change source.
+#[derive(Debug)]
+pub struct Candidate {
+    client: Client,
+    pub(super) source: String,
+    pub(super) master: String,
+    pub(super) ttl: Duration,
+    /// Zero means no grace period.
+    pub(super) grace: Duration,
+    /// The last lease that it opened. An outage ends that lease here, but not in the cluster.
+    pub(super) last_lease: Option<Arc<Held>>,
+}
+
+/// Decides how long a [`Candidate`] waits, and tells the user what it waits for.
+pub trait Patience {
+    /// The cluster has answered, and a lease is opened next. `is_first` holds until the candidate has had one.
+    fn begin(
+        &mut self,
+        source: i64,
+        is_first: bool,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Whether to try again after an error that may pass.
+    fn outlasts(&mut self, error: &Error) -> bool;
+
+    /// Whether the candidate should give up.
+    fn is_over(&self) -> bool;
+
+    /// Returns when the candidate should give up.
+    fn over(&self, obstacle: Obstacle<'_>) -> impl Future<Output = ()> + Send;
+}
+
+/// What a [`Candidate`] waits for.
+#[derive(Debug, Clone, Copy)]
+pub enum Obstacle<'a> {
+    /// The end of an earlier lease of the master's name.
+    Name,
+    /// The end of another master's claim.
+    Owner(&'a Claimant),
+}
+
+/// A confirmed claim.
+#[derive(Debug)]
+pub struct Owned {
+    /// The claim.
+    pub claim: HeldClaim,
+    /// Tells of its planned moves.
+    pub moves: MoveListener,
+    /// The lease that was opened for it.
+    pub lease: LeaseHolder,
+}
+
+/// Why a [`Candidate`] did not get the change source.
+#[derive(Debug)]
+pub enum Missed {
+    /// Another master's claim has outlasted the patience.
+    Busy(Claimant),
+    /// The name's earlier lease has outlasted the patience.
+    NameReserved(HeldBy),
+    /// Another process renews a lease of the name.
+    NameInUse(HeldBy),
+    /// A call has failed.
+    Failed(Error),
+}
+
+impl From<Error> for Missed {
+    fn from(error: Error) -> Missed {
+        Missed::Failed(error)
+    }
+}
+
+impl Candidate {
+    /// Makes no call. `ttl` and `grace` are those of [`LeaseHolder::open_with_grace`].
+    #[must_use]
+    pub fn new(
+        client: &Client,
+        source: &str,
+        master: &str,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Candidate {
+        let (client, source, master) =
+            (client.with_linearizable_reads(), source.to_owned(), master.to_owned());
+        Candidate { client, source, master, ttl, grace, last_lease: None }
+    }
+
+    /// Waits for the change source. The work of an earlier claim must have ended.
+    ///
+    /// # Errors
+    /// After an error, as after a cancellation, call [`Candidate::leave`].
+    pub async fn acquire(&mut self, patience: &mut impl Patience) -> Result<Owned, Missed> {
+        loop {
+            match self.attempt(patience).await {
+                Err(Missed::Failed(error)) if may_pass(&error) && patience.outlasts(&error) => {}
+                result => return result,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Gives up the name, the place in the queue, and the change source. The work must have ended.
+    pub async fn leave(&self) {
+        if let Some(held) = self.unclosed_lease() {
+            held.expiry.end(Loss::Closed);
+            // If this fails, the lease has ended already, or ends with the next attempt or after its ttl.
+            let _ = timeout(LEAVE_MAX, held.close()).await;
+        }
+    }
+
+    /// How long before the end of its lease the work is asked to stop.
+    pub(super) fn notice(&self) -> Duration {
+        (if self.grace.is_zero() { self.ttl } else { self.grace }) / NOTICE_PART
+    }
+
+    /// The last lease, if the cluster may still have it. In a new cluster, its id may be that of another's lease.
+    fn unclosed_lease(&self) -> Option<&Held> {
+        let last = self.last_lease.as_deref();
+        last.filter(|held| !held.is_closed.load(Ordering::Relaxed) && !held.is_cluster_replaced())
+    }
+
+    /// Opens a lease, and waits in the queue for as long as that lease lasts.
+    async fn attempt(&mut self, patience: &mut impl Patience) -> Result<Owned, Missed> {
+        let source = self.client.change_sources().find_id(&self.source).await?;
+        // If the cluster is replaced, the attempt must fail, because the id may then mean another change source.
+        let client = self.client.bound_to(self.client.pool().cluster());
+        patience.begin(source, self.last_lease.is_none()).await?;
+        let lease = self.open_lease(&client, patience).await?;
+        let (claim, moves) = loop {
+            let Claimed::AlreadyClaimed(owner) = lease.claim(source).await? else {
+                break lease.hold_claim_until_moved(source).await?;
+            };
+            if patience.is_over() {
+                return Err(Missed::Busy(owner));
+            }
+            tokio::select! {
+                claim = lease.hold_claim_until_moved(source) => break claim?,
+                () = patience.over(Obstacle::Owner(&owner)) => {}
+            }
+        };
+        // After an outage, the grant may come while the lease's renewal is still overdue.
+        while claim.is_live() && lease.lost_at().since(BootTime::now()) <= self.notice() * 2 {
+            sleep(TICK).await;
+        }
+        claim.check()?;
+        Ok(Owned { claim, moves, lease })
+    }
+
+    async fn open_lease(
+        &mut self,
+        client: &Client,
+        patience: &impl Patience,
+    ) -> Result<LeaseHolder, Missed> {
+        loop {
+            let (name, instance) = (&self.master, &Instance::random());
+            let open = LeaseHolder::open_with_grace(client, name, instance, self.ttl, self.grace);
+            let held = match open.await? {
+                Opened::Granted(lease) => {
+                    self.last_lease = Some(lease.held.clone());
+                    return Ok(lease);
+                }
+                Opened::HeldBy(held) => held,
+            };
+            match self.unclosed_lease().filter(|own| own.lease.id == held.lease) {
+                Some(own) => own.close().await.map(drop)?,
+                None => tokio::select! {
+                    ended = end_of(client, &held) => ended?,
+                    () = patience.over(Obstacle::Name) => return Err(Missed::NameReserved(held)),
+                },
+            }
+        }
+    }
+}
+
+/// Waits until another process's lease has ended. Fails if that process renews it, which no watch would report.
+async fn end_of(client: &Client, held: &HeldBy) -> Result<(), Missed> {
+    let (masters, mut renewed_at) = (client.masters(), None);
+    while let Some(master) = masters.get(held.master).await?
+        && master.lease == Some(held.lease)
+    {
+        // Each renewal sets this time. The remaining time would not tell: it can also grow when the leader changes.
+        if *renewed_at.get_or_insert(master.last_active_unix_ms) != master.last_active_unix_ms {
+            return Err(Missed::NameInUse(held.clone()));
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Whether a new attempt, which looks up the change source again and opens a new lease, may succeed.
+fn may_pass(error: &Error) -> bool {
+    let reasons =
+        ["LEASE_LOST", "STALE_FENCE", "UNKNOWN_CHANGE_SOURCE", "UNKNOWN_SESSION", "OTHER_CLUSTER"];
+    is_passing(error) || error.reason().is_some_and(|reason| reasons.contains(&reason))
+}

@@ -1,0 +1,98 @@
+//! What a `Standby` costs: the pause between two turns, and processor time while it is idle.
+
+use std::future::pending;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, Turn};
+use holdfast_cluster_tests::{Cluster, HANG, Percentiles, bound, holder, millis, report, scale};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
+async fn next_turn_starts_within_100_ms() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let (note, mut moments) = mpsc::unbounded_channel();
+    for name in ["a", "b"] {
+        let note = note.clone();
+        tokio::spawn(cluster.client().standby("source", name).run(pending::<()>(), move |turn| {
+            let note = note.clone();
+            async move {
+                note.send((name, Instant::now()))?;
+                turn.wait_stopping(Duration::MAX).await;
+                anyhow::Ok(note.send((name, Instant::now()))?)
+            }
+        }));
+    }
+    let mut next = async || timeout(HANG, moments.recv()).await?.context("no master");
+    let (mut owner, mut pauses) = (next().await?.0, Vec::new());
+    for _ in 0..scale(100, 20) {
+        await_waiter(&cluster, "source").await?;
+        owner = if owner == "a" { "b" } else { "a" };
+        cluster.ok(&format!("changesource move source {owner}"))?;
+        let ((_, ended), (name, began)) = (next().await?, next().await?);
+        ensure!(name == owner, "the turns overlap");
+        pauses.push(began - ended);
+    }
+    let pauses = Percentiles::of(pauses);
+    report("Rust standby: end of a turn to the next", &pauses);
+    ensure!(pauses.worst() < bound(millis(100)), "{pauses}");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
+async fn idle_standby_costs_no_more_than_hold_claim() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let standby = |client: Client, source: String, name: String| async move {
+        let work = async |turn: Turn| anyhow::Ok(turn.wait_stopping(Duration::MAX).await);
+        client.standby(&source, &name).run(pending::<()>(), work).await.map(drop)
+    };
+    let held = |client: Client, source: String, name: String| async move {
+        let lease = holder(&client, &name, Duration::from_secs(10)).await?;
+        lease.hold_claim(client.change_sources().find_id(&source).await?).await?.lost().await;
+        Ok(())
+    };
+    // Both at once, so that they share the noise.
+    let (standby, held) = std::thread::scope(|scope| {
+        let standby = scope.spawn(|| idle_time(&cluster, "standby", standby));
+        let held = scope.spawn(|| idle_time(&cluster, "held", held));
+        anyhow::Ok((standby.join().unwrap()?, held.join().unwrap()?))
+    })?;
+    let figure = format!("standby {standby:.0?}, hold_claim {held:.0?}");
+    report("idle Rust master: processor time a second", &figure);
+    ensure!(standby < held.mul_f64(1.25), "{figure}");
+    cluster.finish().await
+}
+
+/// Runs pairs of an owner and a waiter on this thread. Returns the processor time of one master in a second.
+#[tokio::main(flavor = "current_thread")]
+async fn idle_time<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
+    cluster: &Cluster,
+    kind: &str,
+    master: impl Fn(Client, String, String) -> F,
+) -> anyhow::Result<Duration> {
+    const PAIRS: u32 = 10;
+    let (seconds, mut masters) = (scale(60, 20), tokio::task::JoinSet::new());
+    for source in (0..PAIRS).map(|nth| format!("{kind}-{nth}")) {
+        for name in ["a", "b"] {
+            masters.spawn(master(cluster.client(), source.clone(), format!("{source}-{name}")));
+        }
+        await_waiter(cluster, &source).await?;
+    }
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
+    let before = used()?;
+    sleep(Duration::from_secs(seconds.into())).await;
+    ensure!(masters.try_join_next().is_none(), "a master has ended");
+    Ok((used()? - before) / (2 * PAIRS * seconds))
+}
+
+async fn await_waiter(cluster: &Cluster, source: &str) -> anyhow::Result<()> {
+    let sources = cluster.client().change_sources();
+    let source = sources.find_id(source).await?;
+    cluster
+        .wait("a master waits", async || sources.waiting(source).await.ok()??.pop().map(drop))
+        .await
+}
