@@ -1,29 +1,20 @@
 //! `holdfast changesource claim NAME --as MASTER -- COMMAND`: a master that runs a command while it owns a change source.
 //!
-//! This file gets the claim. `guarded` runs the command, as it does under a lock.
+//! The client's `Candidate` gets the claim. `guarded` runs the command, as it does under a lock.
 //!
-//! Invariants:
-//! - Each lease has a new random instance. The same instance would end the name's earlier lease at once, while a command
-//!   may still run under it: that of a killed holder, or our own if a delayed request arrives.
-//! - This process closes only leases that it has opened, and only while its command does not run.
+//! Invariant: the candidate, which closes leases, is called only while the command does not run.
 
 use std::ffi::OsString;
-use std::time::Duration;
 
-use holdfast_client::{
-    Cause, Claimant, Claimed, Client, Error, Fence, HeldBy, HeldClaim, Instance, LeaseHolder,
-    MoveListener, Opened,
-};
-use tokio::time::{sleep, timeout};
+use holdfast_client::candidate::{Candidate, Missed, Obstacle, Owned, Patience};
+use holdfast_client::{Cause, Claimant, Client, Error, Fence, LeaseHolder, MoveListener};
+use tokio::time::timeout;
 
 use super::claim::{claim_text, name_taken, owned};
 use super::claim_args::ClaimArgs;
 use crate::cluster::{CallArgs, Connection};
-use crate::commands::guarded::{self, Grant, Job, LEAVE_MAX, Signals, Wait, program};
+use crate::commands::guarded::{self, Grant, Job, Signals, Timing, Wait, program};
 use crate::output::{Code, Exit, Outcome, Output};
-
-/// Pause before the cluster is asked again, after a failure or while the master's name has a lease.
-const PAUSE: Duration = Duration::from_millis(100);
 
 struct Holder<'a> {
     connection: &'a Connection,
@@ -31,35 +22,18 @@ struct Holder<'a> {
     source: &'a str,
     command: &'a [OsString],
     output: Output,
-    /// The last lease that this process opened. An outage ends it here, but not in the cluster.
-    last_lease: Option<u64>,
+    /// The latest wait for the change source.
+    wait: Wait,
     /// Whether failed calls are repeated. Without `--rejoin`, the cluster must have answered once.
     is_patient: bool,
     /// The error of the last attempt, until the cluster answers again.
     outage: Option<Error>,
 }
 
-/// A claim, with the lease that was opened for it.
-struct Owned {
-    claim: HeldClaim,
-    moves: MoveListener,
-    lease: LeaseHolder,
+/// A claim, with the client that releases it.
+struct Claim {
+    owned: Owned,
     client: Client,
-}
-
-/// Why the master did not get the change source.
-enum Missed {
-    Busy(Claimant),
-    /// The name's earlier lease has outlasted `--wait`.
-    NameReserved(HeldBy),
-    NameInUse(HeldBy),
-    Failed(Error),
-}
-
-impl From<Error> for Missed {
-    fn from(error: Error) -> Missed {
-        Missed::Failed(error)
-    }
 }
 
 /// Runs the master until it ends. `command` is not empty.
@@ -84,7 +58,7 @@ pub(super) async fn run(
         source,
         command,
         output,
-        last_lease: None,
+        wait: Wait::begin(args.wait),
         is_patient: args.rejoin,
         outage: None,
     };
@@ -96,21 +70,24 @@ pub(super) async fn run(
 
 impl Holder<'_> {
     async fn run(&mut self, signals: &mut Signals) -> Outcome<Exit> {
+        let (client, Timing { ttl, grace }) = (&self.connection.client, self.args.timing());
+        let mut candidate =
+            Candidate::new(client, self.source, &self.args.master, ttl, grace.unwrap_or_default());
         loop {
-            let owned = match signals.unless(self.stand_by()).await {
+            let owned = match signals.unless(self.stand_by(&mut candidate)).await {
                 Ok(Ok(owned)) => owned,
                 Ok(Err(missed)) => {
-                    self.leave().await;
+                    candidate.leave().await;
                     return self.report(missed).await;
                 }
                 Err(caught) => {
-                    self.leave().await;
+                    candidate.leave().await;
                     return Ok(caught.exit());
                 }
             };
             match self.run_command(owned, signals).await {
                 Err(lost) if matches!(lost.code, Code::LeaseLost | Code::CheckFailed) => {
-                    self.leave().await;
+                    candidate.leave().await;
                     if !self.args.rejoin || signals.is_told_to_stop() {
                         return Err(lost);
                     }
@@ -129,85 +106,10 @@ impl Holder<'_> {
     }
 
     /// Waits for the change source, through outages and lost leases, until `--wait` is over.
-    async fn stand_by(&mut self) -> Result<Owned, Missed> {
-        let wait = Wait::begin(self.args.wait);
-        loop {
-            let error = match timeout(wait.time_left(), self.attempt(wait)).await {
-                Ok(Err(Missed::Failed(error))) => error,
-                Ok(result) => return result,
-                Err(_) => self.outage.take().unwrap_or_else(no_answer),
-            };
-            if !self.is_patient || !is_passing(&error) || wait.is_over() {
-                return Err(error.into());
-            }
-            if self.outage.is_none() && error.cause().is_some() {
-                self.note(&format!("waits for the cluster: {error}"));
-                self.outage = Some(error);
-            }
-            sleep(PAUSE).await;
-        }
-    }
-
-    /// Opens a lease, and waits in the queue for as long as that lease lasts.
-    async fn attempt(&mut self, wait: Wait) -> Result<Owned, Missed> {
-        let (client, timing) = (&self.connection.client, self.args.timing());
-        let source = client.change_sources().find_id(self.source).await?;
-        (self.is_patient, self.outage) = (true, None);
-        let master = client.masters().find_id(&self.args.master).await?;
-        if client.masters().get(master).await?.is_some_and(|it| it.lease.is_none() && it.claims > 0)
-        {
-            self.note("opens a lease, which ends the claims that it had without one");
-        }
-        if self.last_lease.is_none()
-            && let Some(group) = client.change_sources().get(source).await?.and_then(|it| it.group)
-        {
-            self.note(&format!(
-                "claims all of the group {group}: only its owner's command runs, so one command must serve all its change sources"
-            ));
-        }
-        let lease = self.open_lease(wait).await?;
-        let (claim, moves) = loop {
-            let Claimed::AlreadyClaimed(owner) = lease.claim(source).await? else {
-                break lease.hold_claim_until_moved(source).await?;
-            };
-            if wait.is_over() {
-                return Err(Missed::Busy(owner));
-            }
-            tokio::select! {
-                claim = lease.hold_claim_until_moved(source) => break claim?,
-                () = wait.over(|| self.note_owner(&owner)) => {}
-            }
-        };
-        let owned =
-            Owned { claim, moves, lease, client: self.connection.within(timing.ttl).client };
-        if !timing.can_start(&owned).await {
-            owned.claim.check()?;
-        }
-        Ok(owned)
-    }
-
-    async fn open_lease(&mut self, wait: Wait) -> Result<LeaseHolder, Missed> {
-        let (client, name, timing) =
-            (&self.connection.client, &self.args.master, self.args.timing());
-        loop {
-            let (instance, grace) = (Instance::random(), timing.grace.unwrap_or_default());
-            match LeaseHolder::open_with_grace(client, name, &instance, timing.ttl, grace).await? {
-                Opened::Granted(lease) => {
-                    self.last_lease = Some(lease.lease().id);
-                    return Ok(lease);
-                }
-                Opened::HeldBy(held) if Some(held.lease) == self.last_lease => {
-                    client.masters().close_lease(held.lease).await?;
-                }
-                Opened::HeldBy(held) => {
-                    let note = || self.note("waits for the end of an earlier lease of this name");
-                    tokio::select! {
-                        ended = end_of(client, &held) => ended?,
-                        () = wait.over(note) => return Err(Missed::NameReserved(held)),
-                    }
-                }
-            }
-        }
+    async fn stand_by(&mut self, candidate: &mut Candidate) -> Result<Owned, Missed> {
+        self.wait = Wait::begin(self.args.wait);
+        let acquired = timeout(self.wait.time_left(), candidate.acquire(self)).await;
+        acquired.unwrap_or_else(|_| Err(self.outage.take().unwrap_or_else(no_answer).into()))
     }
 
     async fn run_command(&self, owned: Owned, signals: &mut Signals) -> Outcome<Exit> {
@@ -231,15 +133,8 @@ impl Holder<'_> {
             output: self.output,
             is_quiet: self.args.quiet,
         };
-        job.run(owned, signals).await
-    }
-
-    /// Gives up the name, the place in the queue, and a grant that came too late.
-    async fn leave(&self) {
-        if let Some(lease) = self.last_lease {
-            // If this fails, the lease has ended already, or ends after its ttl.
-            let _ = timeout(LEAVE_MAX, self.connection.client.masters().close_lease(lease)).await;
-        }
+        let client = self.connection.within(job.timing.ttl).client;
+        job.run(Claim { owned, client }, signals).await
     }
 
     async fn report(&self, missed: Missed) -> Outcome<Exit> {
@@ -277,58 +172,79 @@ impl Holder<'_> {
     }
 }
 
-impl Grant for Owned {
+impl Patience for Holder<'_> {
+    async fn begin(&mut self, source: i64, is_first: bool) -> Result<(), Error> {
+        (self.is_patient, self.outage) = (true, None);
+        let client = &self.connection.client;
+        let master = client.masters().find_id(&self.args.master).await?;
+        if client.masters().get(master).await?.is_some_and(|it| it.lease.is_none() && it.claims > 0)
+        {
+            self.note("opens a lease, which ends the claims that it had without one");
+        }
+        if is_first
+            && let Some(group) = client.change_sources().get(source).await?.and_then(|it| it.group)
+        {
+            self.note(&format!(
+                "claims all of the group {group}: only its owner's command runs, so one command must serve all its change sources"
+            ));
+        }
+        Ok(())
+    }
+
+    fn outlasts(&mut self, error: &Error) -> bool {
+        if !self.is_patient || self.wait.is_over() {
+            return false;
+        }
+        if self.outage.is_none() && error.cause().is_some() {
+            self.note(&format!("waits for the cluster: {error}"));
+            self.outage = Some(error.clone());
+        }
+        true
+    }
+
+    fn is_over(&self) -> bool {
+        self.wait.is_over()
+    }
+
+    async fn over(&self, obstacle: Obstacle<'_>) {
+        let note = || match obstacle {
+            Obstacle::Name => self.note("waits for the end of an earlier lease of this name"),
+            Obstacle::Owner(owner) => self.note_owner(owner),
+        };
+        self.wait.over(note).await;
+    }
+}
+
+impl Grant for Claim {
     fn lease(&self) -> &LeaseHolder {
-        &self.lease
+        &self.owned.lease
     }
 
     fn is_live(&self) -> bool {
-        self.claim.is_live()
+        self.owned.claim.is_live()
     }
 
     fn moves(&self) -> Option<&MoveListener> {
-        Some(&self.moves)
+        Some(&self.owned.moves)
     }
 
     async fn release(self) -> Result<bool, Error> {
-        drop(self.moves);
+        drop(self.owned.moves);
         // `HeldClaim::release` would report a lease that expires during the call as a loss, after the command's end.
-        let Fence { change_source, token } = self.claim.fence();
+        let Fence { change_source, token } = self.owned.claim.fence();
         let was_held = match self.client.change_sources().release(change_source, token).await {
             Err(error) if error.reason() == Some("UNKNOWN_CHANGE_SOURCE") => false,
             released => released?,
         };
         // The change source is free. If this fails, only the name stays taken, for one ttl.
-        let _ = self.lease.close().await;
+        let _ = self.owned.lease.close().await;
         Ok(was_held)
     }
 
     fn abandon(self) {
         // Dropping the claim would release it.
-        std::mem::forget(self.claim);
+        std::mem::forget(self.owned.claim);
     }
-}
-
-/// Waits until another process's lease has ended. Fails if that process renews it.
-async fn end_of(client: &Client, held: &HeldBy) -> Result<(), Missed> {
-    let (masters, mut renewed_at) = (client.masters(), None);
-    while let Some(master) = masters.get(held.master).await?
-        && master.lease == Some(held.lease)
-    {
-        // Each renewal sets this time. The remaining time would not tell: it can also grow when the leader changes.
-        if *renewed_at.get_or_insert(master.last_active_unix_ms) != master.last_active_unix_ms {
-            return Err(Missed::NameInUse(held.clone()));
-        }
-        sleep(PAUSE).await;
-    }
-    Ok(())
-}
-
-/// Whether a new attempt, which looks up the change source again and opens a new lease, may succeed.
-fn is_passing(error: &Error) -> bool {
-    let Error::Refused { reason, .. } = error else { return true };
-    ["LEASE_LOST", "STALE_FENCE", "UNKNOWN_CHANGE_SOURCE", "UNKNOWN_SESSION", "OTHER_CLUSTER"]
-        .contains(&reason.as_str())
 }
 
 fn no_answer() -> Error {
