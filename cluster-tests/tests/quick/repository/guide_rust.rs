@@ -1,4 +1,6 @@
-//! The Rust of docs/guides/rust.md compiles and runs: each block is the body of a function here.
+//! The Rust of docs/guides/rust.md and README.md compiles: each block is the body of a function here.
+//!
+//! All but the masters also run. Those would take over the signals of the test process.
 
 use std::path::Path;
 
@@ -20,6 +22,7 @@ fn each_block_of_the_page_is_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let source = words(include_str!("guide_rust.rs"));
     let mut page = include_str!("../../../../docs/guides/rust.md").to_owned();
+    page += include_str!("../../../../README.md");
     for (literal, argument) in REPLACED {
         page = page.replace(literal, argument);
     }
@@ -34,6 +37,7 @@ fn each_block_of_the_page_is_in_this_file() {
 async fn the_blocks_run() -> Outcome {
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = connect(cluster.endpoints())?;
+    json(client.clone()).await?;
     state(client.clone()).await?;
     errors(client.clone()).await?;
     leases(client.clone()).await?;
@@ -107,6 +111,60 @@ fn connect_secured(path: &Path) -> Outcome<holdfast_client::Client> {
     let config = ClientConfig::new(&credential.file().endpoints);
     let client = Client::connect_with(config, Some(credential));
     Ok(client)
+}
+
+async fn json(client: holdfast_client::Client) -> Outcome {
+    let nightly = client.state().object("nightly", "Scheduler");
+    nightly.set("branches", &["main", "next"]).await?;
+    let branches: Option<Vec<String>> = nightly.get("branches").await?; // None if it is missing
+
+    // The first caller's value wins, and all callers get it.
+    let first: u64 = nightly.atomic_create("first_build", || 17).await?;
+    // The function runs again if another program writes in between.
+    let builds: u64 = nightly.update("builds", |builds| builds.unwrap_or(0) + 1).await?;
+    println!("{builds} builds of {branches:?} since build {first}");
+    nightly.delete("branches").await?;
+    Ok(())
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+async fn master(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::{JsonError, Turn};
+    use std::time::Duration;
+    use tokio::signal::unix::{SignalKind, signal};
+
+    async fn poll(turn: Turn, name: &str) -> Result<(), JsonError> {
+        let repo = turn.state().object("git-main", "Poller"); // its writes are fenced
+        while !turn.is_stopping() {
+            let polls: u64 = repo.update("polls", |polls| polls.unwrap_or(0) + 1).await?;
+            println!("{name} made poll {polls}");
+            turn.wait_stopping(Duration::from_secs(5)).await; // a sleep that ends early
+        }
+        Ok(())
+    }
+
+    let name = std::env::args().nth(1).unwrap_or("master-a".into());
+    let (mut terminate, ctrl_c) = (signal(SignalKind::terminate())?, tokio::signal::ctrl_c());
+    let shutdown = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c => {} }
+    };
+    client.standby("git-main", &name).run(shutdown, |turn| poll(turn, &name)).await?;
+    Ok(())
+}
+
+#[expect(dead_code, reason = "it is only compiled")]
+async fn master_of_the_readme() -> Outcome {
+    use holdfast_client::{Client, JsonError, Turn};
+
+    async fn poll(turn: Turn) -> Result<(), JsonError> {
+        let repo = turn.state().object("git-main", "Poller"); // its writes are fenced
+        while !turn.wait_stopping(std::time::Duration::from_secs(5)).await {
+            repo.update("polls", |polls| polls.unwrap_or(0) + 1).await?;
+        }
+        Ok(())
+    }
+    Client::from_env()?.standby("git-main", "master-a").run(tokio::signal::ctrl_c(), poll).await?;
+    Ok(())
 }
 
 async fn state(client: holdfast_client::Client) -> Outcome {
