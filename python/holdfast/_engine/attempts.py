@@ -18,6 +18,8 @@ Invariants:
   before the deadline, a write is sent only if one of its attempts was lost.
 - A call that is bound to one cluster ends when the client switches to another. It is refused if it
   certainly changed nothing. Otherwise its outcome is unknown.
+- A bug in the client ends the call at once with its exception. If a write may have been applied,
+  that exception is the cause of an unknown outcome.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ import math
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
+
+from google.protobuf.message import DecodeError
 
 from holdfast._engine import answer, clock, discovery, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate, Reach
@@ -141,6 +145,7 @@ class _Flight(Generic[R]):
     was_resent: bool
     response: R | None
     answer: Answer | None
+    bug: Exception | None = None
 
 
 class _Attempts(Generic[R]):
@@ -277,6 +282,7 @@ class _Attempts(Generic[R]):
         was_sent = was_resent = False
         response: R | None = None
         said: Answer | None = None
+        bug: Exception | None = None
         try:
             link = endpoint.link or await endpoint.connect()
             if self._carried_out_by.has_passed():
@@ -284,19 +290,21 @@ class _Attempts(Generic[R]):
             was_sent, was_resent = True, self._progress.sent > 0
             self._progress.sent += 1
             sending = self._plan.send(link, was_resent, self._carried_out_by.remaining())
+            self._hedge.note_queued(endpoint, link.connection.outgoing)
             response = self._plan.read(await wait(sending))
         except ConnectError as error:
             said = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
         except rpc.Status as status:
             link.note_failure(status)
-            said = answer.read(status)
+            said, bug = answer.read(status), status.bug
         except CancelledError:
             raise
-        except Exception as error:
-            # An unreadable response or a bug in the client: the outcome is unknown.
-            log.exception("a copy of %s failed", self._plan.name)
+        except DecodeError as error:
+            log.exception("a response to %s is unreadable", self._plan.name)
             said = Answer(Fate.UNKNOWN, repr(error))
-        self._landed.put(_Flight(endpoint, was_sent, was_resent, response, said))
+        except Exception as error:
+            bug = error
+        self._landed.put(_Flight(endpoint, was_sent, was_resent, response, said, bug))
 
 
 class _Progress(Generic[R]):
@@ -339,6 +347,11 @@ class _Progress(Generic[R]):
 
     def take_in(self, flight: _Flight[R]) -> R | None:
         """Records the outcome of one attempt. Returns the response if it settles the call."""
+        if flight.bug is not None:
+            if self._kind == Kind.READ or self._undecided == 0:
+                raise flight.bug
+            self.note(flight.endpoint.address, None, f"the client has failed: {flight.bug!r}")
+            raise self._unknown() from flight.bug
         self._denials[flight.endpoint.address] = flight.answer.denial if flight.answer else None
         if flight.answer is None:
             assert flight.response is not None

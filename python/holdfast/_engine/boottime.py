@@ -24,7 +24,8 @@ if sys.platform == "win32":
         return system.perf_counter()
 
 else:
-    _CLOCK: int = getattr(system, "CLOCK_BOOTTIME", system.CLOCK_MONOTONIC)
+    # 7 is from `linux/time.h`. A Python that was built with old headers has no name for it.
+    _CLOCK: int = 7 if sys.platform == "linux" else system.CLOCK_MONOTONIC
 
     def now() -> float:
         """The time since a fixed moment, suspend included, in seconds."""

@@ -33,6 +33,8 @@ CONNECT_SECONDS = 1.0
 _UNSENT_BYTES_MAX = 64 << 10
 """How much the kernel queues beyond the bytes in flight. By default that is megabytes: a probe
 would wait behind them, and a completed send would say nothing about progress."""
+_TCP_NOTSENT_LOWAT = 25
+"""From ``linux/tcp.h``. A Python that was built with old headers has no name for it."""
 _AVOID_FIRST = 1.0
 """How long an endpoint is avoided after its first failure. Doubles with each further failure."""
 _AVOID_MAX = 10.0
@@ -284,6 +286,17 @@ def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Conn
     sock = socket.socket(family, socket.SOCK_STREAM)
     connected: list[Connection] = []
 
+    def step(function: Callable[[], None]) -> Callable[..., None]:
+        def run(_events: int = 0) -> None:
+            try:
+                function()
+            except Exception as error:
+                loop.close(sock)
+                task.fail(dialled, error)
+
+        return run
+
+    @step
     def begin() -> None:
         if dialled.cancelled():
             loop.close(sock)
@@ -292,26 +305,21 @@ def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Conn
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if sys.platform == "linux":
             with contextlib.suppress(OSError):  # Some emulations of Linux lack the option.
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
+                sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
         code = sock.connect_ex(address)
-        if code in (0, _CONNECTING):
-            loop.watch(sock, selectors.EVENT_WRITE, finish)
-        else:
-            fail(_socket_error(code))
+        if code not in (0, _CONNECTING):
+            raise _socket_error(code)
+        loop.watch(sock, selectors.EVENT_WRITE, finish)
 
-    def finish(_: int) -> None:
-        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if code:
-            fail(_socket_error(code))
-        else:
-            shake_hands(0)
+    @step
+    def finish() -> None:
+        if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise _socket_error(code)
+        shake_hands()
 
-    def shake_hands(_: int) -> None:
-        try:
-            is_ready = tls is None or tls.shake_hands(sock)
-        except (AccessDenied, OSError) as error:
-            fail(error)
-            return
+    @step
+    def shake_hands() -> None:
+        is_ready = tls is None or tls.shake_hands(sock)
         if dialled.cancelled():
             loop.close(sock)
         elif not is_ready:
@@ -322,10 +330,6 @@ def _dial(loop: Loop, family: int, address: Any, tls: Tls | None) -> Future[Conn
             task.settle(dialled, connection)
             if dialled.cancelled():
                 connection.close("no call is waiting for the connection")
-
-    def fail(error: Exception) -> None:
-        loop.close(sock)
-        task.fail(dialled, error)
 
     def give_up() -> None:
         # Once the socket belongs to a connection, `shake_hands` closes it.

@@ -70,6 +70,11 @@ class H2Client(H2Connection):
         self.max_inbound_frame_size = FRAME_BYTES_MAX
         self.decoder.max_header_list_size = HEADERS_BYTES_MAX
 
+    @property
+    def is_inside_frame(self) -> bool:
+        """Whether only a part of the latest frame has arrived."""
+        return bool(self.incoming_buffer._data)
+
     def initiate_connection(self) -> None:
         """Starts the connection and opens its full window."""
         super().initiate_connection()

@@ -7,8 +7,9 @@ rule.
 
 Invariants:
 - Only the second attempt can be early, and no measured latency delays an attempt.
-- While a large request or answer moves, no attempt is added, because it would compete for the same
-  link. A small write, such as a renewal, never waits for that.
+- While an attempt's own transfer moves, or one that it waits behind, no attempt is added, because
+  it would compete for the same link. A small write, such as a renewal, never waits for that.
+- Answers that have arrived, and requests that begin after its own has left, delay no attempt.
 - An early attempt cancels nothing: the first one continues, even if it is still connecting.
 - An endpoint is marked as bad only after ``ATTEMPT_SECONDS`` of silence.
 """
@@ -23,6 +24,7 @@ from holdfast._engine import clock
 if TYPE_CHECKING:
     from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Endpoint
+    from holdfast._engine.http2 import Transfer
 
 ATTEMPT_SECONDS = 1.0
 """Longest wait before the second attempt. It is capped at a quarter of the call's time-out, and
@@ -102,6 +104,7 @@ class Hedge:
         self._since = clock.monotonic()
         # The endpoint and start time of each attempt, oldest first.
         self._in_flight: dict[Endpoint, float] = {}
+        self._requests: dict[Endpoint, Transfer] = {}
 
     @property
     def may_add(self) -> bool:
@@ -112,12 +115,18 @@ class Hedge:
         """Records the start of an attempt, which may still have to connect."""
         self._in_flight[endpoint] = self._since = clock.monotonic()
 
+    def note_queued(self, endpoint: Endpoint, transfer: Transfer | None) -> None:
+        """Records the transfer that carries an attempt's request, unless that has left at once."""
+        if transfer is not None and not self._is_small:
+            self._requests[endpoint] = transfer
+
     def note_landed(self, endpoint: Endpoint, term: int | None) -> None:
         """Records the end of an attempt. ``term`` comes from its answer or refusal, if any."""
         # An attempt that overtakes an older one may have waited for an election.
         if self._is_small and term is not None and next(iter(self._in_flight)) is endpoint:
             self._latencies.note(self._kind, clock.monotonic() - self._left(endpoint), term)
         began = self._in_flight.pop(endpoint)
+        self._requests.pop(endpoint, None)
         if any(began < at < self._busy_until(other) for other, at in self._in_flight.items()):
             # A newer attempt has taken over, so this one needs no replacement.
             self.attempts = len(self._in_flight)
@@ -147,13 +156,14 @@ class Hedge:
         self._since = clock.monotonic()
 
     def _busy_until(self, endpoint: Endpoint) -> float:
-        """Until when the connection's transfers, of any call, explain this attempt's silence."""
+        """Until when transfers explain this attempt's silence."""
         link = endpoint.link
         if link is None or (self._is_small and self._kind == Kind.WRITE):
             return 0.0
-        sent, received = link.connection.sent_at, link.connection.received_at
+        request = self._requests.get(endpoint)
         # A request gets as long again to leave the path's buffers, and to reach the other nodes.
-        return received if self._is_small else max(received, 2 * sent - self._in_flight[endpoint])
+        sent = 0.0 if request is None else 2 * request.moved_at - self._in_flight[endpoint]
+        return max(sent, link.connection.receiving_at)
 
     def _left(self, endpoint: Endpoint) -> float:
         """When this endpoint's attempt was started or its connection made, whichever is later."""

@@ -25,7 +25,7 @@ import threading
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Callable, Protocol
 
 from h2.errors import ErrorCodes
 from h2.events import (
@@ -55,7 +55,7 @@ log = logging.getLogger("holdfast")
 _RECEIVE_BYTES = 256 << 10
 """How much is read from the socket at a time, in bytes."""
 _TRANSFER_BYTES_MIN = 1024
-"""Smallest read or write that counts as a transfer: more than a probe, less than a full packet."""
+"""Smallest write that moves a transfer: more than a probe, less than a full packet."""
 
 PROBE_SECONDS = 1.0
 """Silence after which an open connection is probed."""
@@ -73,6 +73,16 @@ class Fault:
     message: str
     is_unprocessed: bool = False
     """The peer certainly never processed the stream (RFC 9113, 8.7)."""
+    bug: Exception | None = None
+    """The exception in the client that ended the stream."""
+
+
+@dataclass
+class Transfer:
+    """Outgoing bytes that wait for the socket or a window. It ends when none are left."""
+
+    moved_at: float
+    """When it last moved, by ``clock.monotonic``."""
 
 
 class Handler(Protocol):
@@ -117,17 +127,24 @@ class Stream:
     # The connection calls the methods below, on the loop's thread.
 
     def tell_headers(self, fields: list[tuple[bytes, bytes]]) -> None:
-        if not self.has_ended:
-            self.handler.on_headers(fields)
+        self._tell(self.handler.on_headers, fields)
 
     def tell_data(self, data: bytes) -> None:
-        if not self.has_ended:
-            self.handler.on_data(self, data)
+        self._tell(self.handler.on_data, self, data)
 
     def tell_end(self, fault: Fault | None) -> None:
         if not self.has_ended:
             self.has_ended = True
             self.handler.on_end(fault)
+
+    def _tell(self, handle: Callable[..., None], *arguments: object) -> None:
+        if self.has_ended:
+            return
+        try:
+            handle(*arguments)
+        except Exception as bug:
+            self.tell_end(Fault(repr(bug), bug=bug))
+            self.cancel()
 
 
 class _Sending:
@@ -144,10 +161,10 @@ class Connection:
 
     def __init__(self, loop: Loop, sock: socket.socket, tls: Tls | None = None) -> None:
         self.credential = None if tls is None else tls.credential
-        self.sent_at = 0.0
-        """When an outgoing transfer last moved, by ``clock.monotonic``."""
-        self.received_at = 0.0
-        """When an incoming transfer last moved."""
+        self.outgoing: Transfer | None = None
+        """The transfer that a new request joins; None if everything is sent."""
+        self.receiving_at = 0.0
+        """When a partly received frame last grew, by ``clock.monotonic``; 0.0 between frames."""
         self._loop = loop
         self._sock = sock
         # Held while building, sending and parsing frames, never while calling handlers.
@@ -266,6 +283,7 @@ class Connection:
             sending = stream.sending[0]
             room = max(0, self._h2.local_flow_control_window(stream.id))
             if sending.data and not room:
+                self._note_waiting()
                 return
             part = sending.data[: min(room, self._h2.max_outbound_frame_size)]
             sending.data = sending.data[len(part) :]
@@ -292,14 +310,20 @@ class Connection:
         except OSError as error:
             self.close(_said(error))
             return
-        if sent >= _TRANSFER_BYTES_MIN:
-            self.sent_at = clock.monotonic()
+        if self.outgoing and sent >= _TRANSFER_BYTES_MIN:
+            self.outgoing.moved_at = clock.monotonic()
         if sent == len(self._out):
             self._out = bytearray()
+            if self.outgoing and not any(stream.sending for stream in self._streams.values()):
+                self.outgoing = None
         else:
+            self._note_waiting()
             del self._out[:sent]
             self._wants_write = True
             self._loop.call_soon(self._look_out)
+
+    def _note_waiting(self) -> None:
+        self.outgoing = self.outgoing or Transfer(clock.monotonic())
 
     def _close(self, stream: Stream) -> list[Callback]:
         """Stops sending on a stream. Returns the callbacks that wake its waiting senders."""
@@ -323,10 +347,10 @@ class Connection:
         if self._is_draining and not self._streams:
             self.close(_GOING_AWAY)
 
-    def _break(self, message: str) -> list[Callback]:
+    def _break(self, message: str, bug: Exception | None = None) -> list[Callback]:
         if self._fault is not None:
             return []
-        self._fault = Fault(message)
+        self._fault = Fault(message, bug=bug)
         told: list[Callback] = [partial(self._loop.close, self._sock)]
         for stream in list(self._streams.values()):
             told += self._end(stream, self._fault)
@@ -416,6 +440,12 @@ class Connection:
         self._loop.watch(self._sock, events, self._on_ready)
 
     def _on_ready(self, events: int) -> None:
+        try:
+            self._move(events)
+        except Exception as bug:
+            self._fail(repr(bug), bug)
+
+    def _move(self, events: int) -> None:
         if events & selectors.EVENT_WRITE:
             # The socket was full, so the peer has accepted bytes. A probe may wait behind more.
             self._heard, self._probed = clock.monotonic(), None
@@ -440,30 +470,32 @@ class Connection:
             return
         self._heard = clock.monotonic()
         self._probed = None
-        if len(data) >= _TRANSFER_BYTES_MIN:
-            self.received_at = self._heard
         self._take_in_bytes(data)
 
     def _take_in_bytes(self, data: bytes) -> None:
         tls = self._tls
         with self._lock:
             try:
-                events = self._h2.receive_data(data if tls is None else tls.decrypt(data))
+                plain = data if tls is None else tls.decrypt(data)
+                events = self._h2.receive_data(plain)
             except ssl.SSLError as error:
                 told = self._break(f"TLS has failed: {error.reason}")
             except H2Error as error:
                 self._flush()
                 told = self._break(f"the node does not speak HTTP/2: {error}")
             else:
+                # A part of a TLS record yields no text.
+                is_partial = self._h2.is_inside_frame or (data and not plain)
+                self.receiving_at = self._heard if is_partial else 0.0
                 told = [tell for event in events for tell in self._take_in(event)]
                 self._go_on()
                 if tls is not None and tls.has_ended:
                     told += self._break(_CLOSED)
         _tell(told)
 
-    def _fail(self, message: str) -> None:
+    def _fail(self, message: str, bug: Exception | None = None) -> None:
         with self._lock:
-            told = self._break(message)
+            told = self._break(message, bug)
         _tell(told)
 
     def _probe(self) -> None:

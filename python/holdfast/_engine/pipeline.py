@@ -18,6 +18,8 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from google.protobuf.message import DecodeError
+
 from holdfast._engine import rpc, task
 from holdfast._wire.pipeline_pb2 import ExchangeRequest, ExchangeResponse, PipedCall
 
@@ -63,11 +65,12 @@ class Pipeline:
             exchange = self._exchange
             if exchange is not None and exchange.cluster != cluster:
                 exchange.finish()
-                exchange = None
+                exchange = self._exchange = None
             if exchange is None or exchange.has_ended:
-                exchange = self._exchange = _Exchange(self, cluster)
+                exchange = _Exchange(self, cluster)
                 if not exchange.open(self._link):
                     return None
+                self._exchange = exchange
             return exchange.put(path, seconds, request)
 
     def finish(self) -> None:
@@ -189,6 +192,9 @@ class _Exchange:
                     else:
                         status = rpc.Status(piped.code, piped.error, piped.details)
                         task.fail(answer, status)
+        except DecodeError as error:
+            stream.cancel()
+            self._pipeline.end(self, rpc.Status(rpc.INTERNAL, f"a malformed response: {error}"))
         except rpc.Status as status:
             stream.cancel()
             self._pipeline.end(self, status)

@@ -49,6 +49,7 @@ class Status(Exception):
         details: encoded ``google.rpc.Status``; set only if the status came from a node.
         is_sent: False if the call certainly never reached a node's code.
         is_local: whether the client created the status because the connection failed.
+        bug: the exception in the client that broke the connection.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class Status(Exception):
         *,
         is_sent: bool = True,
         is_local: bool = False,
+        bug: Exception | None = None,
     ) -> None:
         super().__init__(message)
         self.code = code
@@ -66,6 +68,7 @@ class Status(Exception):
         self.details = details
         self.is_sent = is_sent
         self.is_local = is_local
+        self.bug = bug
 
 
 class Headers:
@@ -167,7 +170,7 @@ class Incoming:
         """The status that the call ended with; None if that is OK."""
         if fault is not None:
             is_sent = not fault.is_unprocessed
-            return Status(UNAVAILABLE, fault.message, is_sent=is_sent, is_local=True)
+            return Status(UNAVAILABLE, fault.message, is_sent=is_sent, is_local=True, bug=fault.bug)
         if "grpc-status" not in self._trailers:
             what = f"HTTP status {self._http_status}" if self._http_status else "nothing"
             return Status(UNKNOWN, f"the call ended with {what} and without a gRPC status")

@@ -110,7 +110,7 @@ class Stream(Generic[Res]):
             raise
         except rpc.Status as status:
             self._link.note_failure(status)
-            raise
+            raise status.bug or status from None
         if message is None:
             raise rpc.Status(rpc.ABORTED, "the stream ended early")
         self.first = self._decode(message)
@@ -130,7 +130,7 @@ class Stream(Generic[Res]):
         except rpc.Status as status:
             self._is_over = True
             self._link.note_failure(status)
-            raise self._broke_off(answer.read(status)) from None
+            raise status.bug or self._broke_off(answer.read(status)) from None
         if message is not None:
             return self._note(self._decode(message))
         self._is_over = True

@@ -8,9 +8,12 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from hyperframe.frame import WindowUpdateFrame
 
-from holdfast._engine import endpoint, hedge, loop
+from holdfast._engine import endpoint, hedge, http2, loop
 from holdfast._engine.hedge import Kind
+from tests.quick.base.test_http2 import call as request
+from tests.support.cluster import wait_until
 
 pytestmark = pytest.mark.default_limits
 
@@ -135,8 +138,9 @@ def test_node_is_avoided_after_a_second_of_silence_in_all(caller):
     assert [is_avoided_after_calls_at_once() for _ in range(3)] == [False, False, True]
 
 
-def moved(node, sent_at, received_at):
-    connection = SimpleNamespace(is_open=True, sent_at=sent_at, received_at=received_at)
+def moved(call, node, sent_at, receiving_at):
+    call.note_queued(node, http2.Transfer(sent_at))
+    connection = SimpleNamespace(is_open=True, receiving_at=receiving_at)
     node._link = SimpleNamespace(connection=connection)
 
 
@@ -144,8 +148,9 @@ def moved(node, sent_at, received_at):
     ("kind", "size", "wait"), [(Kind.WRITE, 1, 0.35), (Kind.READ, 1, 3.35), (Kind.WRITE, 1e6, 5)]
 )
 def test_transfer_delays_the_next_attempt_of_all_but_small_writes(caller, kind, size, wait):
-    moved(caller.node, caller.now + 2, caller.now + 3)
-    assert caller.wait(kind=kind, size=size) == wait
+    call = caller.begin(kind=kind, size=size)
+    moved(call, caller.node, caller.now + 2, caller.now + 3)
+    assert call.remaining() == pytest.approx(wait)
 
 
 def test_lost_attempt_is_not_replaced_while_a_newer_one_moves(caller):
@@ -154,6 +159,39 @@ def test_lost_attempt_is_not_replaced_while_a_newer_one_moves(caller):
     call.add_attempt()
     call.note_sent(caller.other)
     caller.now += 2
-    moved(caller.other, caller.now, 0)
+    moved(call, caller.other, caller.now, 0)
     call.note_landed(caller.node, None)
     assert call.attempts == 1
+
+
+@pytest.fixture
+def connected(caller, pair, monkeypatch):
+    """A caller whose node is the peer of a real connection."""
+    monkeypatch.setattr(http2, "clock", caller)
+    caller.node._link = SimpleNamespace(connection=pair.connection)
+    return caller
+
+
+def test_another_answer_delays_a_read_only_until_it_has_arrived(connected, pair):
+    read = connected.begin(kind=Kind.READ)
+    connected.now += 1
+    taker, stream = request(pair, b"")
+    answer = b"".join(frame.serialize() for frame in pair.peer.response(stream.id, bytes(4000)))
+    pair.peer.send_bytes(answer[:2000])
+    wait_until(lambda: not read.is_due(), "the read waits behind the answer")
+    pair.peer.send_bytes(answer[2000:])
+    assert taker.fault() is None
+    assert read.is_due()
+
+
+def test_later_requests_do_not_delay_a_write_that_has_left(connected, pair):
+    write = connected.begin(size=70_000)
+    _, stream = request(pair, bytes(70_000))
+    write.note_queued(connected.node, pair.connection.outgoing)
+    connected.now += 1
+    pair.peer.send(*(WindowUpdateFrame(id_, 1 << 20) for id_ in (0, stream.id)))
+    wait_until(lambda: pair.connection.outgoing is None, "the request has left")
+    assert write.remaining() == pytest.approx(2)
+    connected.now += 3
+    request(pair, bytes(70_000))
+    assert write.is_due()

@@ -531,7 +531,7 @@ def test_handler_that_fails_does_not_stop_others(pair, caplog):
     pair.peer.await_requests(2)
     pair.peer.send(*pair.peer.response(1), *pair.peer.response(3))
     assert other.fault() is None
-    assert failing.fault() is None
+    assert isinstance(failing.fault().bug, TypeError)
     assert "handler of a stream failed" in caplog.text
 
 
@@ -571,14 +571,13 @@ def test_request_that_moves_outlasts_the_probe(monkeypatch):
     monkeypatch.setattr(http2, "PROBE_TIMEOUT_SECONDS", patience)
     with contextlib.closing(connected()) as pair:
         taker, stream = call(pair, bytes(8 << 20))
+        transfer = pair.connection.outgoing
         pair.peer.send(*(WindowUpdateFrame(id_, 8 << 20) for id_ in (0, stream.id)))
         for _ in range(15):
             time.sleep(patience / 10)
             moved = time.monotonic()
             pair.peer._sock.recv(256 << 10)
-        wait_until(lambda: taker.end.done() or pair.connection.sent_at > moved, "more is sent")
+        wait_until(lambda: taker.end.done() or transfer.moved_at > moved, "more is sent")
         assert not taker.end.done()
-        assert pair.connection.received_at == 0
         pair.peer.send(*pair.peer.response(stream.id, bytes(2000)))
         assert taker.fault() is None
-        assert pair.connection.received_at > moved
