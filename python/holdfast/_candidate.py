@@ -40,6 +40,7 @@ _PASSING = frozenset(
         "OTHER_CLUSTER",
         "SESSION_EXPIRED",
         "STALE_FENCE",
+        "STALE_SEQ",
         "UNKNOWN_CHANGE_SOURCE",
         "UNKNOWN_MASTER",
         "UNKNOWN_SESSION",

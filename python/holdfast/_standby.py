@@ -136,9 +136,10 @@ class Run(Generic[T]):
         except _TooLate:
             pass
         except cancelled:
-            if not turn.cancelled.told:
+            if turn.cancelled.told:
+                log.warning("master %s has cancelled its work", self._settings.master)
+            elif not turn.is_stopping:  # Work may stop by cancelling what it awaits.
                 raise
-            log.warning("master %s has cancelled its work", self._settings.master)
         except Exception as error:
             if not self._rejoins(turn):
                 raise

@@ -1,6 +1,6 @@
 """``client.standby``: when the work runs and stops, and what its end means, in each flavour."""
 
-# guarantee: one-owner
+# guarantee: work-stops-first
 
 from __future__ import annotations
 
@@ -148,6 +148,18 @@ async def test_work_that_ignores_a_move_is_cancelled_before_the_release(flavour,
 
     assert await own.standby("s", "m", ttl=NEVER).run(first_then_again(first)) == "again"
     assert held == [True]
+
+
+@in_flavours(Asyncio, Twisted)
+async def test_work_may_answer_a_move_by_cancelling_what_it_awaits(flavour, own, source):
+    async def first(turn):
+        serving = flavour.wait(Future())
+        source.move(NEVER)
+        await turn.wait_stopping()
+        serving.cancel()
+        await serving
+
+    assert await own.standby("s", "m", ttl=NEVER).run(first_then_again(first)) == "again"
 
 
 @in_flavours()

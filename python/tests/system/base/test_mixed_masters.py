@@ -1,6 +1,6 @@
 """Masters of all kinds share a change source: no two steps overlap, and one always works again."""
 
-# guarantee: one-owner
+# guarantee: work-stops-first
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, reque
     assert 0 < counted <= sum(line.word == "begin" and line.name != "shell" for line in lines)
     for last, gap in hand_overs(lines):
         if last.token in events.moved and kind is OldCluster:
-            events.delays["the last step of a forced move"].append(gap)
+            events.delays["a forced move, ahead of the old turn's end by"].append(-gap)
         elif last.token in events.moved | events.terminated:
             assert (last.word, gap > 0) == ("end", True), (last, gap)
             events.delays["the last step of a planned stop"].append(gap)

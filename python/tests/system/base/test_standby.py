@@ -53,7 +53,7 @@ def program(cluster, namespace, *arguments):
             process.kill()
 
 
-# guarantee: lost-claims-are-reported
+# guarantee: work-stops-first
 def test_with_a_grace_an_owner_that_is_cut_off_stops_long_before_its_ttl():
     grace = lasting(2.0)
     with run_cluster(1, kind=HiddenCluster) as cluster, cluster.client() as client:
