@@ -39,7 +39,7 @@ def _tree(checkout):
             "cluster-tests/Cargo.toml": 'package.name = "holdfast-cluster-tests"',
             MAIN: "mod disks;",
             TESTS: SOURCE,
-            "python/tests/test_a.py": "def test_a(): pass",
+            "python/tests/test_a.py": "def test_a(): '''\ndef test_in_a_string(): pass'''",
             "target/a.rs": "// guarantee: ignored\n#[test]\nfn small() {}",
         }
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import tomllib
@@ -30,8 +31,9 @@ def rust_tests() -> Iterator[tuple[str, bool]]:
 def python_tests() -> Iterator[str]:
     """The id of each test function, without its parameters, and of each test class."""
     for file, text in _files("python/tests/*test_*.py", ""):
-        for name in re.findall(r"^(?:async def|def|class) ([tT]est\w+)", text, re.M):
-            yield f"python {file.relative_to('python')}::{name}"
+        for name in (getattr(item, "name", "") for item in ast.parse(text, file).body):
+            if name.startswith(("test", "Test")):
+                yield f"python {file.relative_to('python')}::{name}"
 
 
 def doctests() -> Iterator[str]:
