@@ -2,7 +2,6 @@
 //!
 //! A *leftover* is a process of the command that outlives the command itself.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -18,6 +17,8 @@ pub(super) const KILL_BEFORE: Duration = Duration::from_millis(50);
 const STOPPING_MAX: Duration = Duration::from_secs(90);
 /// How long the leftovers of a command that ended by itself may delay the next master.
 const FORKED_MAX: Duration = Duration::from_secs(2);
+/// The time of an ordered stop, divided by this number, is the notice for processes that start during the stop.
+const CLEAN_UP_PART: u32 = 10;
 /// The signals that ask a process to end. SIGHUP is not among them, because many commands reload on it.
 pub(super) const STOPPING: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
@@ -34,8 +35,28 @@ pub(crate) enum Rules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Run,
+    /// SIGTERM for the processes that are older than an ordered stop. The others may be the command's clean-up.
+    TerminateOld,
     Terminate,
     Kill,
+}
+
+/// Why the command is stopping. A later variant overrules an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stop {
+    Unasked,
+    /// SIGHUP, which ends some commands and reloads others.
+    HungUp,
+    /// SIGQUIT, which stops some daemons gently and makes others print their threads. The exit code tells which.
+    Quit,
+    /// A signal that surely asks the command to end.
+    Told,
+    /// The holder has set the time of each phase.
+    Ordered {
+        terminate_old: Duration,
+        terminate: Duration,
+        kill: Duration,
+    },
 }
 
 /// All that decides the [`Phase`] of a command.
@@ -45,14 +66,11 @@ pub(super) struct Ending {
     notice: Duration,
     /// When the grant expires.
     pub(super) until: Duration,
-    /// A stop that the holder has ordered: from the last moment for SIGTERM to all processes, to the kill.
-    ordered: Option<Range<Duration>>,
+    stop: Stop,
     /// The command's exit code, and when it ended.
     pub(super) exit: Option<(u8, Duration)>,
     /// Whether the grant has come close to its expiry. A late renewal does not undo that.
     pub(super) is_lost: bool,
-    is_told_to_stop: bool,
-    has_hung_up: bool,
 }
 
 pub(super) fn now() -> Duration {
@@ -72,57 +90,67 @@ impl Phase {
 
 impl Ending {
     pub(super) fn new(rules: Rules, notice: Duration, until: Duration) -> Ending {
-        Ending {
-            rules,
-            notice,
-            until,
-            ordered: None,
-            exit: None,
-            is_lost: false,
-            is_told_to_stop: false,
-            has_hung_up: false,
-        }
+        Ending { rules, notice, until, stop: Stop::Unasked, exit: None, is_lost: false }
     }
 
     pub(super) fn note_signal(&mut self, signal: Signal) {
-        self.is_told_to_stop |= STOPPING.contains(&signal);
-        self.has_hung_up |= signal == Signal::HUP;
+        self.stop = self.stop.max(match signal {
+            Signal::HUP => Stop::HungUp,
+            Signal::QUIT if self.rules != Rules::Lock => Stop::Quit,
+            _ if STOPPING.contains(&signal) => Stop::Told,
+            _ => Stop::Unasked,
+        });
     }
 
     /// Orders a stop that ends with a kill at `at`. At first only the command gets SIGTERM, so that it can stop its
     /// children in its own order. A shell may not pass that on, so the other processes get a notice before the kill.
     pub(super) fn order(&mut self, now: Duration, at: Duration) {
-        let earlier = self.end_of_leftovers().filter(|_| self.ordered.is_none());
-        let at = earlier.map_or(at, |earlier| earlier.min(at));
-        self.ordered = Some(at - self.notice.min(at.saturating_sub(now) / 2)..at);
+        let kill = self.kill_at().map_or(at, |earlier| earlier.min(at));
+        let before = |part| kill - self.notice.min(kill.saturating_sub(now) / part);
+        self.stop =
+            Stop::Ordered { terminate_old: before(2), terminate: before(CLEAN_UP_PART), kill };
     }
 
-    /// Whether anybody has asked the command to end.
+    /// Whether anybody may have asked the command to end.
     pub(super) fn is_asked(&self) -> bool {
-        self.is_lost || self.is_told_to_stop || self.ordered.is_some()
+        self.is_lost || self.stop >= Stop::Quit
     }
 
     /// After the command's end, [`Phase::Run`] means that its leftovers stay.
     pub(super) fn phase(&mut self, now: Duration) -> Phase {
         let of_grant = Phase::at(now, self.until, self.notice);
         self.is_lost |= of_grant != Phase::Run;
-        let stop = self.ordered.clone().or_else(|| self.end_of_leftovers().map(|at| at..at));
-        of_grant.max(match stop {
-            Some(stop) if now >= stop.end => Phase::Kill,
-            Some(stop) if now >= stop.start || self.exit.is_some() => Phase::Terminate,
-            _ => Phase::Run,
+        of_grant.max(match (self.kill_at(), self.stop) {
+            (None, _) => Phase::Run,
+            (Some(kill), _) if now >= kill => Phase::Kill,
+            (_, Stop::Ordered { terminate_old, .. })
+                if now < terminate_old && self.exit.is_none() =>
+            {
+                Phase::Run
+            }
+            (_, Stop::Ordered { terminate, .. }) if now < terminate => Phase::TerminateOld,
+            (Some(_), _) => Phase::Terminate,
         })
     }
 
-    fn end_of_leftovers(&self) -> Option<Duration> {
-        let (code, ended_at) = self.exit?;
-        if self.is_told_to_stop && self.rules != Rules::Lock {
-            Some(ended_at + self.notice.max(STOPPING_MAX))
-        } else if self.is_asked() || self.has_hung_up || code > children::exit_code(0) {
-            Some(ended_at + self.notice)
-        } else {
-            (self.rules == Rules::Rejoin).then(|| ended_at + self.notice.min(FORKED_MAX))
+    /// When the processes are killed, even though the grant lasts.
+    fn kill_at(&self) -> Option<Duration> {
+        if let Stop::Ordered { kill, .. } = self.stop {
+            return Some(kill);
         }
+        let (code, ended_at) = self.exit?;
+        let has_quit = [0, children::exit_code(Signal::QUIT.as_raw())].contains(&code);
+        let allowed = match self.stop {
+            Stop::Told if self.rules != Rules::Lock => self.notice.max(STOPPING_MAX),
+            Stop::Quit if has_quit => self.notice.max(STOPPING_MAX),
+            Stop::Told | Stop::HungUp | Stop::Ordered { .. } => self.notice,
+            Stop::Unasked | Stop::Quit if self.is_lost || code > children::exit_code(0) => {
+                self.notice
+            }
+            Stop::Unasked if self.rules != Rules::Rejoin => return None,
+            Stop::Unasked | Stop::Quit => self.notice.min(FORKED_MAX),
+        };
+        Some(ended_at + allowed)
     }
 }
 
@@ -146,11 +174,11 @@ mod tests {
         ending
     }
 
-    /// The first second with SIGTERM or SIGKILL for all processes, and the first with SIGKILL.
+    /// The first second with SIGTERM or SIGKILL for the command's children, and the first with SIGKILL.
     fn times(mut ending: Ending) -> Option<(u64, u64)> {
         let phases: Vec<_> = (0..1000).map(|at| (at, ending.phase(seconds(at)))).collect();
         let first = |wanted| phases.iter().find(|(_, phase)| *phase >= wanted).map(|it| it.0);
-        Some((first(Phase::Terminate)?, first(Phase::Kill).unwrap()))
+        Some((first(Phase::TerminateOld)?, first(Phase::Kill).unwrap()))
     }
 
     #[test]
@@ -163,6 +191,12 @@ mod tests {
             (Rules::Claim, &[Signal::TERM], Some(143), Some((0, 90))),
             (Rules::Rejoin, &[Signal::TERM], None, None),
             (Rules::Rejoin, &[Signal::HUP, Signal::USR1], Some(139), Some((0, 3))),
+            (Rules::Rejoin, &[Signal::QUIT], Some(1), Some((0, 2))),
+            (Rules::Rejoin, &[Signal::QUIT], Some(139), Some((0, 3))),
+            (Rules::Rejoin, &[Signal::QUIT], Some(0), Some((0, 90))),
+            (Rules::Claim, &[Signal::QUIT], Some(131), Some((0, 90))),
+            (Rules::Claim, &[Signal::TERM, Signal::QUIT], Some(1), Some((0, 90))),
+            (Rules::Lock, &[Signal::QUIT], Some(1), Some((0, 3))),
         ] {
             assert_eq!(times(ending(rules, signals, code)), expected, "{rules:?} {signals:?}");
         }
@@ -187,5 +221,14 @@ mod tests {
         assert_eq!(times(ordered(running(), 200)), Some((197, 200)));
         assert_eq!(times(ordered(running(), 4)), Some((2, 4)));
         assert_eq!(times(ordered(ending(Rules::Rejoin, &[], Some(1)), 200)), Some((0, 2)));
+    }
+
+    #[test]
+    fn a_clean_up_is_warned_last() {
+        for (kill_at, warned_at) in [(10, 9), (200, 197)] {
+            let mut ending = ordered(ending(Rules::Rejoin, &[], None), kill_at);
+            let first = (0..kill_at).find(|at| ending.phase(seconds(*at)) == Phase::Terminate);
+            assert_eq!(first, Some(warned_at));
+        }
     }
 }

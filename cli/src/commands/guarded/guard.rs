@@ -14,6 +14,7 @@
 //! When a frozen machine resumes, the command may run briefly after its grant has expired. Such a command is harmless
 //! only if its writes are checked against the grant's fence.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::ending::{Ending, Phase, Rules, now};
 use super::news::{News, Report, Socket, Summary};
-use super::processes::{self, Descendants};
+use super::processes::{self, Descendants, Survivors};
 use super::program::cannot_run;
 use super::signals::Signals;
 use crate::output::{Exit, Outcome};
@@ -74,6 +75,8 @@ struct Watched<'a> {
     holder: &'a mut Socket,
     /// Whether the command has had SIGTERM. Some daemons take a second one as an order to hurry.
     is_terminated: bool,
+    /// The processes that existed when the holder first ordered a stop.
+    old: Option<BTreeSet<i32>>,
 }
 
 /// Runs the command, and tells the holder how it ended.
@@ -102,13 +105,15 @@ async fn watch(args: &GuardArgs, holder: &mut Socket, stdin: OwnedFd) -> io::Res
         .process_group(args.group)
         .spawn()?;
     let command = Pid::from_child(&command);
-    Watched { command, descendants, ending, holder, is_terminated: false }.follow(args.rules).await
+    Watched { command, descendants, ending, holder, is_terminated: false, old: None }
+        .follow(args.rules)
+        .await
 }
 
 impl Watched<'_> {
     async fn follow(mut self, rules: Rules) -> io::Result<Summary> {
         let mut children = signal(SignalKind::child())?;
-        let mut summary = Summary::default();
+        let (mut summary, mut warned) = (Summary::default(), Phase::Run);
         loop {
             let has_children = children::reap(|pid, code| {
                 if pid == self.command {
@@ -120,26 +125,25 @@ impl Watched<'_> {
             match phase {
                 _ if !has_children => break,
                 Phase::Run if has_ended => break,
-                Phase::Terminate if !summary.has_terminated => {
-                    let is_spared = self.is_terminated && !has_ended && !self.ending.is_lost;
-                    self.descendants.send(Signal::TERM, is_spared.then_some(self.command))?;
+                Phase::TerminateOld | Phase::Terminate if phase > warned => {
+                    self.terminate(std::mem::replace(&mut warned, phase), phase)?;
                     summary.has_terminated = true;
                 }
-                Phase::Run | Phase::Terminate => {}
+                Phase::Run | Phase::TerminateOld | Phase::Terminate => {}
                 Phase::Kill => {
-                    let survivors = self.kill().await?;
+                    let survivors = self.kill(rules).await?;
                     let is_first_try = !std::mem::replace(&mut summary.has_killed, true);
                     // A lock stays held for a job that cannot be killed. A daemon would never end.
-                    if survivors.is_empty() || self.ending.is_lost || rules != Rules::Lock {
+                    if survivors == Survivors::None || self.ending.is_lost || rules != Rules::Lock {
                         summary.survivors = survivors;
                         break;
-                    } else if is_first_try {
-                        self.holder.tell(&Report::Forbidden(survivors[0]));
+                    } else if is_first_try && let Survivors::Forbidden(pids) = survivors {
+                        self.holder.tell(&Report::Forbidden(pids[0]));
                     }
                 }
             }
             tokio::select! {
-                Some(news) = self.holder.next() => self.hear(&news),
+                Some(news) = self.holder.next() => self.hear(&news)?,
                 _ = children.recv() => {}
                 () = tokio::time::sleep(TICK) => {}
             }
@@ -150,11 +154,11 @@ impl Watched<'_> {
         Ok(Summary { code: (!self.ending.is_lost).then_some(code), ..summary })
     }
 
-    fn hear(&mut self, news: &News) {
+    fn hear(&mut self, news: &News) -> io::Result<()> {
         match *news {
             News::Until(at) => self.ending.until = at,
             News::Signal { number, is_typed } => {
-                let Some(signal) = Signal::from_named_raw(number) else { return };
+                let Some(signal) = Signal::from_named_raw(number) else { return Ok(()) };
                 self.ending.note_signal(signal);
                 if !is_typed {
                     self.pass_on(signal);
@@ -162,11 +166,26 @@ impl Watched<'_> {
             }
             News::Stop(at) => {
                 self.ending.order(now(), at);
+                if self.old.is_none() {
+                    self.old = Some(self.descendants.pids()?);
+                }
                 if !self.is_terminated {
                     self.pass_on(Signal::TERM);
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Sends SIGTERM to the processes that have become due for it between two phases.
+    fn terminate(&self, from: Phase, to: Phase) -> io::Result<()> {
+        let is_spared = self.is_terminated && self.ending.exit.is_none() && !self.ending.is_lost;
+        let is_due = |pid| match &self.old {
+            _ if is_spared && pid == self.command.as_raw_pid() => false,
+            Some(old) if old.contains(&pid) => from == Phase::Run,
+            _ => to == Phase::Terminate,
+        };
+        self.descendants.send(Signal::TERM, is_due).map(drop)
     }
 
     fn pass_on(&mut self, signal: Signal) {
@@ -180,12 +199,12 @@ impl Watched<'_> {
         processes::send(self.command, signal);
     }
 
-    async fn kill(&self) -> io::Result<Vec<i32>> {
+    async fn kill(&self, rules: Rules) -> io::Result<Survivors> {
         // Kill the command first, because finding its descendants is slow on a busy machine.
         if self.ending.exit.is_none() {
             processes::send(self.command, Signal::KILL);
         }
-        self.descendants.kill().await
+        self.descendants.kill(rules).await
     }
 }
 

@@ -15,11 +15,12 @@ use super::ending::{Phase, Rules, now};
 use super::guard::{GuardArgs, TICK};
 use super::handle::{Guard, Variable};
 use super::news::{News, Report, Summary};
-use super::processes::{self, Descendants};
+use super::processes::{self, Descendants, STUCK_AFTER, Survivors};
 use super::signals::{Caught, Signals};
 use super::wait::LEAVE_MAX;
 use crate::cluster::{Connection, credential};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
+use crate::words::human;
 
 /// Divisor for the time between SIGTERM and SIGKILL. It divides the grace period if one is set, and otherwise the ttl.
 const NOTICE_PART: u32 = 5;
@@ -114,25 +115,29 @@ impl Job<'_> {
     /// the grant was lost or moved, and with [`Code::CheckFailed`]; the command has then ended too.
     pub(crate) async fn run(&self, held: impl Grant, signals: &mut Signals) -> Outcome<Exit> {
         let (subject, mut stop) = (&self.subject, Stop::default());
-        let mut ended = match self.supervise(&held, signals, &mut stop).await {
-            Ok(ended) => ended,
-            Err(failure) => {
-                held.abandon();
-                return Err(failure);
+        let group = processes::group_for_command();
+        let descendants = match Descendants::adopt(group) {
+            Ok(descendants) => descendants,
+            Err(error) => {
+                self.release(held).await;
+                return Err(processes::failure(error));
             }
         };
-        if let Ok(summary) = &ended {
-            self.report(summary, &held).await;
-        }
-        if held.is_live() {
-            match held.release().await {
-                Ok(true) => {}
-                // The grant ended after our last renewal, so the command may have run without it.
-                Ok(false) => ended = Ok(Summary::default()),
-                Err(error) => self
-                    .output
-                    .note(&format!("{subject} stays taken until its ttl has passed: {error}")),
+        let mut ended = self.follow_guard(&held, group, signals, &mut stop).await;
+        let survivors = match &ended {
+            Ok(summary) => Ok(summary.survivors.clone()),
+            Err(_) => self.kill_unguarded(&descendants, &held).await,
+        };
+        if matches!(survivors, Ok(Survivors::None)) {
+            if let Ok(summary) = &ended {
+                self.report(summary, &held).await;
             }
+            if !self.release(held).await {
+                ended = Ok(Summary::default());
+            }
+        } else {
+            held.abandon();
+            self.outwait(survivors?, &descendants, signals).await?;
         }
         match (ended?.code, stop.reason.filter(|_| !signals.is_told_to_stop())) {
             (_, Some(reason)) => Err(reason),
@@ -143,29 +148,55 @@ impl Job<'_> {
         }
     }
 
-    /// Runs the command until it exits. After the outer error, the command may still be running.
-    async fn supervise(
+    /// Returns false if the grant had ended unnoticed, so that the command may have run without it.
+    async fn release(&self, held: impl Grant) -> bool {
+        if !held.is_live() {
+            return true;
+        }
+        held.release().await.unwrap_or_else(|error| {
+            let subject = &self.subject;
+            self.output.note(&format!("{subject} stays taken until its ttl has passed: {error}"));
+            true
+        })
+    }
+
+    /// Kills the command's processes after the guard has failed.
+    async fn kill_unguarded(
         &self,
+        descendants: &Descendants,
         held: &impl Grant,
+    ) -> Outcome<Survivors> {
+        loop {
+            let survivors = descendants.kill(self.rules).await.map_err(processes::failure)?;
+            if survivors == Survivors::None || self.rules != Rules::Lock || !held.is_live() {
+                return Ok(survivors);
+            }
+        }
+    }
+
+    /// Waits until stuck processes have gone, so that no new command starts beside them. Fails for other survivors.
+    async fn outwait(
+        &self,
+        survivors: Survivors,
+        descendants: &Descendants,
         signals: &mut Signals,
-        stop: &mut Stop,
-    ) -> Outcome<Outcome<Summary>> {
-        let group = processes::group_for_command();
-        let descendants = match Descendants::adopt(group) {
-            Ok(descendants) => descendants,
-            Err(error) => return Ok(Err(processes::failure(error))),
+    ) -> Outcome<()> {
+        let Survivors::Stuck(pids) = &survivors else {
+            return processes::check_survivors(&survivors);
         };
-        let ended = self.follow_guard(held, group, signals, stop).await;
-        let survivors = match &ended {
-            Ok(summary) => summary.survivors.clone(),
-            Err(_) => loop {
-                let survivors = descendants.kill().await.map_err(processes::failure)?;
-                if survivors.is_empty() || self.rules != Rules::Lock || !held.is_live() {
-                    break survivors;
-                }
-            },
-        };
-        processes::check_survivors(&survivors).map(|()| ended)
+        let (pids, after, subject) = (processes::listed(pids), human(STUCK_AFTER), &self.subject);
+        self.output.note(&format!(
+            "warning: pid {pids} of the command has not ended {after} after SIGKILL, and may wait for a disk; \
+             {subject} is no longer renewed"
+        ));
+        let mut gone = pin!(descendants.kill_within(Duration::MAX));
+        loop {
+            tokio::select! {
+                left = &mut gone => return processes::check_survivors(&left.map_err(processes::failure)?),
+                // `Signals` remembers an order to stop.
+                _ = signals.next() => {}
+            }
+        }
     }
 
     async fn follow_guard(

@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - The holder releases the grant only after the command has ended, even if the guard was killed.
+//!   If a process of a master outlasts SIGKILL, the holder lets the lease expire instead.
 //! - The holder never blocks on standard error, and needs no new thread while the command runs.
 
 mod check;

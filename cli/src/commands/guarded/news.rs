@@ -18,6 +18,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 
+use super::processes::Survivors;
+
 const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
 /// A message to the guard. Times are measured since boot.
@@ -50,8 +52,7 @@ pub(super) struct Summary {
     pub(super) has_killed: bool,
     /// Whether the command exited by itself, and left processes behind.
     pub(super) has_forked: bool,
-    /// The processes that had to end, but that the guard may not signal.
-    pub(super) survivors: Vec<i32>,
+    pub(super) survivors: Survivors,
 }
 
 /// One end of the socket.

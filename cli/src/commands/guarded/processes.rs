@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, iter};
 
 use rustix::io::Errno;
@@ -16,13 +16,19 @@ use rustix::process::{
     Pid, Signal, getpgid, getpid, kill_process, kill_process_group, set_child_subreaper,
     test_kill_process,
 };
+use serde::{Deserialize, Serialize};
 
+use super::ending::Rules;
 use crate::output::{Code, Failure, Outcome};
 use crate::system::Stat;
 use crate::system::children::reap;
 
 /// Pause between two rounds of killing. Another round is needed because a process may have forked meanwhile.
 const KILL_EVERY: Duration = Duration::from_millis(5);
+/// A process that outlasts SIGKILL for this long is *stuck*: it waits in the kernel, as for a frozen disk.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// Pause between two looks at stuck processes, which can stay for hours.
+const STUCK_EVERY: Duration = Duration::from_millis(200);
 /// How many of the newest pids are checked in one round of `chase`. Checking more would take longer than a fork.
 const CHASED_MAX: i32 = 16;
 /// Maximum number of rounds in `chase`. The limit matters on a machine where other programs fork constantly.
@@ -42,6 +48,17 @@ pub(super) struct Descendants {
     /// A process group that contains only processes older than the command. This process may later adopt their orphaned
     /// children. The group id then shows that those children do not belong to the command.
     strangers_group: Option<i32>,
+}
+
+/// The processes that a kill has not ended.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Survivors {
+    #[default]
+    None,
+    /// They may not be signalled, and run on.
+    Forbidden(Vec<i32>),
+    /// They end as soon as their system call returns.
+    Stuck(Vec<i32>),
 }
 
 /// The relevant fields of `/proc/PID/stat`.
@@ -71,32 +88,49 @@ impl Descendants {
         Ok(this)
     }
 
-    /// Kills all of the command's processes, and waits until they are gone. Returns those that it may not signal.
-    pub(super) async fn kill(&self) -> io::Result<Vec<i32>> {
-        let mut forbidden_rounds = 0;
+    /// Kills all of the command's processes, and waits until they are gone. Only a lock waits for stuck ones.
+    pub(super) async fn kill(&self, rules: Rules) -> io::Result<Survivors> {
+        self.kill_within(if rules == Rules::Lock { Duration::MAX } else { STUCK_AFTER }).await
+    }
+
+    pub(super) async fn kill_within(&self, limit: Duration) -> io::Result<Survivors> {
+        let (began, mut forbidden_rounds) = (Instant::now(), 0);
         while reap(|_, _| ())? {
             self.chase();
-            let found = self.send(Signal::KILL, None)?;
+            let found = self.send(Signal::KILL, |_| true)?;
             // Children remain. If the scan finds none of the command's, assume that they are strangers, and stop. But
             // if there never were strangers, keep waiting, because the scan can miss a process of the command.
             if found.is_empty() && !self.strangers.is_empty() {
                 break;
             }
-            let forbidden = found.into_iter().filter(|pid| is_forbidden(*pid));
+            let forbidden = found.iter().copied().filter(|pid| is_forbidden(*pid));
             let survivors: Vec<i32> = forbidden.take(SURVIVORS_MAX).map(Pid::as_raw_pid).collect();
             forbidden_rounds += u32::from(!survivors.is_empty());
             if forbidden_rounds == FORBIDDEN_ROUNDS_MAX {
-                return Ok(survivors);
+                return Ok(Survivors::Forbidden(survivors));
             }
-            tokio::time::sleep(KILL_EVERY).await;
+            if began.elapsed() >= limit && !found.is_empty() {
+                let stuck = found.into_iter().take(SURVIVORS_MAX).map(Pid::as_raw_pid);
+                return Ok(Survivors::Stuck(stuck.collect()));
+            }
+            let pause = if began.elapsed() < STUCK_AFTER { KILL_EVERY } else { STUCK_EVERY };
+            tokio::time::sleep(pause).await;
         }
-        Ok(Vec::new())
+        Ok(Survivors::None)
     }
 
-    /// Sends the signal once to each of the command's processes but `spared`, and returns them.
-    pub(super) fn send(&self, signal: Signal, spared: Option<Pid>) -> io::Result<Vec<Pid>> {
+    pub(super) fn pids(&self) -> io::Result<BTreeSet<i32>> {
+        Ok(self.search()?.0.iter().map(|it| it.pid).collect())
+    }
+
+    /// Sends the signal once to each of the command's processes that is due for it, and returns them.
+    pub(super) fn send(
+        &self,
+        signal: Signal,
+        is_due: impl Fn(i32) -> bool,
+    ) -> io::Result<Vec<Pid>> {
         let (mut ours, mut others) = self.search()?;
-        others.extend(ours.extract_if(.., |it| it.pid == Pid::as_raw(spared)));
+        others.extend(ours.extract_if(.., |it| !is_due(it.pid)));
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
         // Exclude group 1: kill(2) takes a group as a negated id, and -1 means every process.
         groups.retain(|group| *group > 1 && *group != self.callers_group);
@@ -239,12 +273,14 @@ pub(super) fn is_forbidden(pid: Pid) -> bool {
     test_kill_process(pid) == Err(Errno::PERM)
 }
 
-/// Fails if [`Descendants::kill`] has left any process.
-pub(super) fn check_survivors(survivors: &[i32]) -> Outcome<()> {
-    if survivors.is_empty() {
-        return Ok(());
-    }
-    let pids = survivors.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
+pub(super) fn listed(pids: &[i32]) -> String {
+    pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Fails if [`Descendants::kill`] has left a process that runs on.
+pub(super) fn check_survivors(survivors: &Survivors) -> Outcome<()> {
+    let Survivors::Forbidden(pids) = survivors else { return Ok(()) };
+    let pids = listed(pids);
     Err(Failure::new(Code::CommandSurvives, format!("the command still runs, as pid {pids}"))
         .cause("it has become a user whom holdfast may not signal")
         .help(format!("end it now, because another host may start the same work: sudo kill {pids}"))
