@@ -8,7 +8,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::output::{Exit, Failure, Outcome};
+use crate::output::{Exit, Failure, Outcome, Output};
 
 /// Catches SIGINT and SIGTERM. The handlers stay installed until the process ends, even if this struct is dropped.
 pub(crate) struct StopSignals {
@@ -30,6 +30,24 @@ impl StopSignals {
             _ = self.terminate.recv() => Exit::Terminated,
         }
     }
+}
+
+/// Runs the rest of a command. If SIGINT or SIGTERM arrives first, says what `stays`, and ends by that signal.
+pub(crate) async fn noting_interruption<T>(
+    output: Output,
+    stays: &str,
+    rest: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
+    let mut signals = StopSignals::listen()?;
+    let exit = tokio::select! {
+        done = rest => return done,
+        exit = signals.next() => exit,
+    };
+    output.note(&format!("interrupted; {stays}"));
+    // A shell aborts a script only if the signal itself has ended the child.
+    let signal = if exit == Exit::Interrupted { SIGINT } else { SIGTERM };
+    signal_hook::low_level::emulate_default_handler(signal).map_err(cannot_listen)?;
+    std::process::exit(exit.number().into())
 }
 
 /// Keeps a process from missing SIGINT or SIGTERM before it restarts itself. [`StopSignals`] still catches them after

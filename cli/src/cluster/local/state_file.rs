@@ -7,6 +7,7 @@
 //! - A process listed in the file may have exited, so commands also check whether the process is still running.
 //! - Only `down --purge` deletes data.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -86,6 +87,11 @@ impl LocalNode {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
     }
 
+    /// Whether the data directory has been set up for a node.
+    pub(crate) fn has_data(&self) -> bool {
+        has_identity(&self.data_dir)
+    }
+
     /// The node's pid, if it has a process.
     pub(crate) fn pid(&self) -> Option<i32> {
         self.process.as_ref()?.live_pid()
@@ -123,6 +129,25 @@ impl LocalCluster {
             process: None,
         });
         id
+    }
+
+    /// The ids of the nodes whose data is in the cluster's directory, in order. They need not be in `nodes`.
+    pub(crate) fn stored_nodes(&self) -> Vec<u64> {
+        let entries = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
+        let ids = entries
+            .filter_map(|it| it.file_name().to_str()?.strip_prefix('n')?.parse::<u32>().ok());
+        let has_data = |id: &u64| has_identity(&self.data_dir.join(node_name(*id)));
+        ids.map(u64::from).filter(has_data).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// This user's other local clusters, as far as their files can be read.
+    pub(crate) fn others(places: &Places) -> Vec<Self> {
+        let entries = places.state_dir.parent().and_then(|dir| fs::read_dir(dir).ok());
+        let load = |entry: fs::DirEntry| {
+            let other = Places::of(&entry.file_name().to_str()?.parse().ok()?).ok()?;
+            Self::load(&other).ok()?.filter(|_| other.name != places.name)
+        };
+        entries.into_iter().flatten().flatten().filter_map(load).collect()
     }
 
     /// Loads the cluster from its file, or returns `None` if there is no file.
@@ -234,6 +259,10 @@ fn try_lock(path: &Path) -> io::Result<Option<File>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+fn has_identity(dir: &Path) -> bool {
+    dir.join("IDENTITY").exists()
 }
 
 fn is_absent_or_empty(dir: &Path) -> bool {

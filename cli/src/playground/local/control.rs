@@ -17,7 +17,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Process {
     /// `node` or `master`: the key of the name in JSON.
     kind: &'static str,
-    name: String,
+    pub(super) name: String,
     id: Option<ProcessId>,
 }
 

@@ -1,6 +1,7 @@
 //! `holdfast down`: stops every master and node, gracefully if possible. With `--purge`, also deletes their data.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -11,7 +12,8 @@ use super::control::{Ended, STOP_WITHIN, stop_all};
 use super::{masters, network};
 use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, Lock, Places, ProcessState};
 use crate::output::{Failure, Outcome, Output, Progress};
-use crate::words::{human, listed, millis};
+use crate::system::noting_interruption;
+use crate::words::{human, listed, millis, node_name};
 
 /// How long a purge waits until files are closed. A process counts as stopped before its last thread has ended.
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
@@ -32,9 +34,20 @@ struct Stopped {
     nodes: Vec<(String, Ended)>,
 }
 
+/// What a purge did with the directories of the nodes.
+struct Purged {
+    deleted: Vec<PathBuf>,
+    kept: Vec<PathBuf>,
+}
+
 /// Stops the cluster.
 pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
-    let (places, purge) = (&Places::of(&args.local.name)?, args.purge);
+    let stays = "processes and data may be left; run this command again";
+    noting_interruption(output, stays, down(&Places::of(&args.local.name)?, args.purge, output))
+        .await
+}
+
+async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
     let begin = Instant::now();
     let Some(cluster) = LocalCluster::load(places)? else {
         let text = format!("There is no local cluster called {}: nothing to stop.", places.name);
@@ -68,29 +81,21 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
     }
     forget_processes(&mut cluster);
     cluster.save(places, &lock)?;
-    if purge {
-        purge_files(places, &cluster, lock).await?;
-        for node in cluster.nodes.iter().filter(|node| !node.made_here) {
-            let dir = node.data_dir.display();
-            output
-                .note(&format!("{dir} was left: it was not empty before the cluster was created"));
-        }
-    }
-    let (did, data) = (stopped_text(&ended, begin.elapsed()), cluster.data_dir.display());
-    let text = if purge {
-        format!("{did} Deleted the data in {data}.")
+    let (fate, is_purged) = if purge {
+        let purged = purge_data(places, &cluster).await?;
+        purge_state(places, lock).await?;
+        (purged.text(&cluster.data_dir), purged.kept.is_empty())
     } else {
-        format!(
-            "{did} The data is kept in {data}; start again with holdfast up{}.",
-            places.name_flag()
-        )
+        let (data, flag) = (cluster.data_dir.display(), places.name_flag());
+        (format!("The data is kept in {data}; start again with holdfast up{flag}."), false)
     };
+    let text = format!("{} {fate}", stopped_text(&ended, begin.elapsed()));
     output.answer(&text, || {
         let mut answer = json!({
             "schema": "holdfast.down/v1",
             "name": places.name.as_str(),
             "nodes": outcomes("node", &stopped.nodes),
-            "purged": purge,
+            "purged": is_purged,
             "data_dir": cluster.data_dir,
             "took_ms": millis(begin.elapsed()),
         });
@@ -153,15 +158,40 @@ fn forget_processes(cluster: &mut LocalCluster) {
     }
 }
 
-/// Deletes each node's data directory if Holdfast created it. Then deletes the parent directory if that is empty.
-async fn purge_files(places: &Places, cluster: &LocalCluster, lock: Lock) -> Outcome<()> {
-    let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);
-    for dir in ours.chain(&cluster.retired) {
+/// Deletes the directories that this cluster made and no other uses. Then deletes their parent if that is empty.
+async fn purge_data(places: &Places, cluster: &LocalCluster) -> Outcome<Purged> {
+    let others = LocalCluster::others(places);
+    let is_ours = |dir: &PathBuf| {
+        let is_made = cluster.nodes.iter().any(|node| node.made_here && node.data_dir == *dir);
+        let is_shared = others.iter().flat_map(|it| &it.nodes).any(|node| node.data_dir == *dir);
+        (is_made || cluster.retired.contains(dir)) && !is_shared
+    };
+    let mut all = BTreeSet::from_iter(cluster.retired.iter().cloned());
+    all.extend(cluster.nodes.iter().map(|node| node.data_dir.clone()));
+    all.extend(cluster.stored_nodes().into_iter().map(|id| cluster.data_dir.join(node_name(id))));
+    all.retain(|dir| dir.try_exists().unwrap_or(true));
+    let (deleted, kept): (Vec<_>, _) = all.into_iter().partition(is_ours);
+    for dir in &deleted {
         delete(dir).await?;
     }
     // The directory stays if it contains other files.
     let _stays = fs::remove_dir(&cluster.data_dir);
-    purge_state(places, lock).await
+    Ok(Purged { deleted, kept })
+}
+
+impl Purged {
+    fn text(&self, data_dir: &Path) -> String {
+        let named = |dirs: &[PathBuf]| {
+            listed(&Vec::from_iter(dirs.iter().map(|it| it.display().to_string())), "and")
+        };
+        let why = "which this cluster did not make, or shares with another";
+        match (&self.deleted[..], &self.kept[..]) {
+            ([], []) => format!("There was no data in {}.", data_dir.display()),
+            (_, []) => format!("Deleted the data in {}.", data_dir.display()),
+            ([], kept) => format!("Kept {}, {why}.", named(kept)),
+            (deleted, kept) => format!("Deleted {}. Kept {}, {why}.", named(deleted), named(kept)),
+        }
+    }
 }
 
 /// Empties the state directory under the lock. On NFS, the directory itself can go only after the lock file is closed.

@@ -9,15 +9,17 @@ use super::ports::{self, Pair};
 use super::ready::{self, Startup};
 use super::report::NodeLine;
 use super::spawn::{Start, Started, spawn};
-use crate::cluster::Probe;
 use crate::cluster::local::{LocalCluster, Lock, Places, ProcessState};
+use crate::cluster::probe::NODE_WITHIN;
 use crate::cluster::status::look;
+use crate::cluster::{Connection, Probe};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{can_fail, human, millis, node_name};
 
 /// Adds a node, and waits until it is a voter and has caught up with the leader.
 pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
     let begin = Instant::now();
+    require_quorum(places, timeout, output).await?;
     let (cluster, id, mut started) = launch(places).await?;
     let waiting = Progress::start(output, format!("waiting for {} to vote", node_name(id)));
     let deadline = begin + timeout;
@@ -30,10 +32,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     };
     let seen = match joined.await {
         Ok(seen) => seen,
-        Err(failure) => {
-            take_back(places, id).await?;
-            return Err(failure);
-        }
+        Err(failure) => return Err(take_back(places, id, failure).await?),
     };
     drop(waiting);
     note_joined(places, id).await?;
@@ -65,10 +64,17 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     Ok(())
 }
 
-/// Starts the new node, which gets the next node id.
-async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
-    let lock = Lock::take(places).await?;
-    let mut cluster = LocalCluster::require(places)?;
+/// Fails without a quorum. A node that started now would join whenever the quorum returns.
+async fn require_quorum(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
+    let endpoints = running(places, &LocalCluster::require(places)?)?;
+    let connection = Connection::to(endpoints, ready::NAMESPACE, timeout.max(NODE_WITHIN));
+    let _waiting = Progress::start(output, "waiting for a quorum");
+    let confirmed = connection.call(connection.client.cluster().members()).await;
+    confirmed.map(drop).map_err(|failure| failure.and_help("no node was added"))
+}
+
+/// The endpoints of the running nodes. Fails if no node runs.
+fn running(places: &Places, cluster: &LocalCluster) -> Outcome<Vec<String>> {
     let running: Vec<String> = cluster
         .nodes
         .iter()
@@ -82,6 +88,14 @@ async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
         )
         .help(format!("start it first: holdfast up{}", places.name_flag())));
     }
+    Ok(running)
+}
+
+/// Starts the new node, which gets the next node id.
+async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
+    let lock = Lock::take(places).await?;
+    let mut cluster = LocalCluster::require(places)?;
+    let running = running(places, &cluster)?;
     let (client_port, peer_port) = next_ports(&cluster)?;
     let id = cluster.add(places, client_port, peer_port);
     let node = cluster.node(id)?;
@@ -117,16 +131,22 @@ async fn note_joined(places: &Places, id: u64) -> Outcome<()> {
 }
 
 /// Removes a node from the state file if it exited before joining. A running node is left to finish joining.
-async fn take_back(places: &Places, id: u64) -> Outcome<()> {
+/// Returns the error with advice for that case.
+async fn take_back(places: &Places, id: u64, failure: Failure) -> Outcome<Failure> {
+    let (name, flag) = (node_name(id), places.name_flag());
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
     let node = cluster.node(id)?.clone();
     if node.state() != ProcessState::Stopped {
-        return Ok(());
+        return Ok(failure.field("node", &name).help(format!(
+            "{name} keeps running and joins when it can, so do not join again; see holdfast ps{flag}"
+        )));
     }
     cluster.nodes.retain(|node| node.id != id);
     cluster.save(places, &lock)?;
     // Leftover files are harmless, because the node id is never reused.
     let _left = std::fs::remove_dir_all(&node.data_dir);
-    Ok(())
+    Ok(failure.and_help(format!(
+        "{name} has ended, and its data was deleted; if it is listed as a member: holdfast members remove {name}{flag}"
+    )))
 }

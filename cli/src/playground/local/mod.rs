@@ -32,6 +32,7 @@ use clap::{Args, Subcommand};
 
 use crate::cluster::local::{LocalNameArgs, Places};
 use crate::output::{Exit, Outcome, Output};
+use crate::system::noting_interruption;
 use crate::words::{NodeRef, parse_duration};
 use network::verbs;
 use target::Target;
@@ -49,26 +50,26 @@ pub(crate) enum LocalVerb {
     /// Kill a node or master (SIGKILL)
     Kill {
         /// A node such as n2, "leader", or a master
-        #[arg(value_name = "NODE|MASTER")]
-        target: Target,
+        #[arg(value_name = "NODE|MASTER", required = true)]
+        targets: Vec<Target>,
     },
     /// Stop a node or master cleanly (SIGTERM)
     Stop {
         /// A node such as n2, "leader", or a master
-        #[arg(value_name = "NODE|MASTER")]
-        target: Target,
+        #[arg(value_name = "NODE|MASTER", required = true)]
+        targets: Vec<Target>,
     },
     /// Start a stopped node with its data, or a stopped master
     Start {
         /// A node such as n2, or a master
-        #[arg(value_name = "NODE|MASTER")]
-        target: Target,
+        #[arg(value_name = "NODE|MASTER", required = true)]
+        targets: Vec<Target>,
     },
     /// Stop a node or master cleanly and start it again
     Restart {
         /// A node such as n2, "leader", or a master
-        #[arg(value_name = "NODE|MASTER")]
-        target: Target,
+        #[arg(value_name = "NODE|MASTER", required = true)]
+        targets: Vec<Target>,
     },
     /// Restart all nodes with this binary, one at a time, waiting for the cluster to be healthy at each step
     Roll {
@@ -79,14 +80,14 @@ pub(crate) enum LocalVerb {
     /// Freeze a node or master (SIGSTOP)
     Pause {
         /// A node such as n2, "leader", or a master
-        #[arg(value_name = "NODE|MASTER")]
-        target: Target,
+        #[arg(value_name = "NODE|MASTER", required = true)]
+        targets: Vec<Target>,
     },
     /// Resume a frozen node or master, or all of them (SIGCONT)
     Resume {
         /// A node such as n2, or a master [default: all that are frozen]
         #[arg(value_name = "NODE|MASTER")]
-        target: Option<Target>,
+        targets: Vec<Target>,
     },
     /// Partition the network; partitions accumulate until holdfast local heal
     Partition {
@@ -128,23 +129,28 @@ pub(crate) enum LocalVerb {
 /// Runs `holdfast local …`.
 pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
     let places = Places::of(&args.local.name)?;
-    match &args.verb {
-        LocalVerb::Kill { target } => target::kill(&places, target, output).await?,
-        LocalVerb::Stop { target } => target::stop(&places, target, output).await?,
-        LocalVerb::Start { target } => target::start(&places, target, output).await?,
-        LocalVerb::Restart { target } => target::restart(&places, target, output).await?,
-        LocalVerb::Roll { timeout } => roll::run(&places, *timeout, output).await?,
-        LocalVerb::Pause { target } => target::pause(&places, target, output).await?,
-        LocalVerb::Resume { target } => target::resume(&places, target.as_ref(), output).await?,
+    let stays = format!("nothing is undone; see what runs: holdfast ps{}", places.name_flag());
+    noting_interruption(output, &stays, carry_out(&places, &args.verb, output)).await
+}
+
+async fn carry_out(places: &Places, verb: &LocalVerb, output: Output) -> Outcome<Exit> {
+    match verb {
+        LocalVerb::Kill { targets } => target::kill(places, targets, output).await?,
+        LocalVerb::Stop { targets } => target::stop(places, targets, output).await?,
+        LocalVerb::Start { targets } => target::start(places, targets, output).await?,
+        LocalVerb::Restart { targets } => target::restart(places, targets, output).await?,
+        LocalVerb::Roll { timeout } => roll::run(places, *timeout, output).await?,
+        LocalVerb::Pause { targets } => target::pause(places, targets, output).await?,
+        LocalVerb::Resume { targets } => target::resume(places, targets, output).await?,
         LocalVerb::Partition { one_way, groups } => {
-            verbs::partition(&places, groups, *one_way, output).await?;
+            verbs::partition(places, groups, *one_way, output).await?;
         }
-        LocalVerb::Heal => verbs::heal(&places, output).await?,
-        LocalVerb::Slow { node, by } => verbs::slow(&places, *node, *by, output).await?,
-        LocalVerb::Ps => ps::run(&places, output).await?,
-        LocalVerb::Join { timeout } => join::run(&places, *timeout, output).await?,
-        LocalVerb::Master { verb } => masters::run(&places, verb, output).await?,
-        LocalVerb::Failover(args) => failover::run(&places, args, output).await?,
+        LocalVerb::Heal => verbs::heal(places, output).await?,
+        LocalVerb::Slow { node, by } => verbs::slow(places, *node, *by, output).await?,
+        LocalVerb::Ps => ps::run(places, output).await?,
+        LocalVerb::Join { timeout } => join::run(places, *timeout, output).await?,
+        LocalVerb::Master { verb } => masters::run(places, verb, output).await?,
+        LocalVerb::Failover(args) => failover::run(places, args, output).await?,
     }
     Ok(Exit::Done)
 }

@@ -32,6 +32,11 @@ pub(super) fn not_running(places: &Places, name: &str) -> Failure {
         .help(format!("start it: holdfast local start {name}{}", places.name_flag()))
 }
 
+pub(super) fn already_running(places: &Places, name: &str) -> Failure {
+    Failure::new(Code::AlreadyUp, format!("{name} is running already"))
+        .help(format!("see it with holdfast ps{}", places.name_flag()))
+}
+
 /// Returns the leader, waiting briefly for an election in progress.
 pub(crate) async fn leader(cluster: &LocalCluster) -> Outcome<u64> {
     let probe = Probe::new(&cluster.endpoints());
@@ -87,8 +92,7 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     let links = cluster.links;
     let node = cluster.node_mut(id)?;
     if node.state() != ProcessState::Stopped {
-        return Err(Failure::new(Code::AlreadyUp, format!("{} is running already", node.name()))
-            .help("see it with holdfast ps"));
+        return Err(already_running(places, &node.name()));
     }
     let start = match node.joined {
         true => Start::Existing,

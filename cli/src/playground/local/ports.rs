@@ -63,10 +63,16 @@ pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
         .help("name a first port with --base-port"))
 }
 
-/// Fails if any of these ports is in use. The error names the first such port.
+/// Fails if any of these ports is in use or not permitted. The error names the first such port.
 pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
     for port in ports.iter().copied() {
         if let Err(error) = try_bind(port) {
+            if error.kind() == io::ErrorKind::PermissionDenied {
+                let what = format!("listening on port {port} is not permitted");
+                return Err(Failure::new(Code::CannotListen, what)
+                    .help("choose ports from 1024 up, or free ones: holdfast up --base-port 0")
+                    .field("port", port));
+            }
             let failure = Failure::new(Code::PortInUse, format!("port {port} is in use"))
                 .cause(format!("cannot listen on 127.0.0.1:{port}: {error}"))
                 .help(format!(

@@ -46,6 +46,21 @@ impl Startup<'_> {
         .await
     }
 
+    /// Waits until the leader has a member at each of these endpoints.
+    pub(crate) async fn until_recorded(
+        &mut self,
+        endpoints: &[String],
+    ) -> Outcome<Vec<NodeStatus>> {
+        self.until(|seen| {
+            let members = &leading(seen)?.members;
+            match endpoints.iter().find(|at| members.iter().all(|it| it.client_endpoint != **at)) {
+                Some(at) => Err(format!("the cluster has not recorded the address {at} yet")),
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
     /// Waits until every voter has applied this revision.
     pub(crate) async fn until_all_applied(&mut self, revision: u64) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| {

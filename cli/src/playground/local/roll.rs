@@ -25,10 +25,18 @@ pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     let mut nodes = cluster.nodes;
     // Restart the leader last, so that leadership moves only once.
     nodes.sort_by_key(|node| Some(node.id) == leader);
-    for node in &nodes {
-        stop_one(node, output).await?;
-        start_one(places, node.id, output).await?;
-        healthy(&probe, timeout, output).await?;
+    for (done, node) in nodes.iter().enumerate() {
+        let restart = async {
+            stop_one(node, output).await?;
+            start_one(places, node.id, output).await?;
+            healthy(&probe, timeout, output).await
+        };
+        restart.await.map_err(|failure| {
+            let (name, all, flag) = (node.name(), nodes.len(), places.name_flag());
+            failure.and_help(format!(
+                "the roll ended at {name}, after {done} of {all} nodes; see whether it runs: holdfast ps{flag}"
+            ))
+        })?;
     }
     let (names, took): (Vec<String>, _) =
         (nodes.iter().map(|node| node.name()).collect(), began.elapsed());

@@ -1,5 +1,8 @@
-//! The commands that break and repair one node or master: kill, stop, start, restart, pause and resume.
+//! The commands that break and repair nodes and masters: kill, stop, start, restart, pause and resume.
+//!
+//! Each looks up all its targets before it changes any, and prints one answer for each.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::str::FromStr;
 
@@ -16,8 +19,8 @@ pub(crate) enum Target {
     Master(String),
 }
 
-/// A target that has a process.
-enum Running {
+/// A target that has been looked up.
+enum Found {
     Node(LocalNode),
     Master(LocalMaster),
 }
@@ -30,55 +33,57 @@ impl FromStr for Target {
     }
 }
 
-pub(super) async fn kill(places: &Places, target: &Target, output: Output) -> Outcome<()> {
-    let running = Running::find(places, target).await?;
-    match &running {
-        Running::Node(node) => nodes::kill_quietly(places, node).await?,
-        Running::Master(_) => running.process().kill().await?,
+pub(super) async fn kill(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    for running in Found::all_running(places, targets).await? {
+        match &running {
+            Found::Node(node) => nodes::kill_quietly(places, node).await?,
+            Found::Master(_) => running.process().kill().await?,
+        }
+        running.process().say(output, "killed");
     }
-    running.process().say(output, "killed");
     Ok(())
 }
 
-pub(super) async fn stop(places: &Places, target: &Target, output: Output) -> Outcome<()> {
-    let running = Running::find(places, target).await?;
-    running.stop(places, output).await?;
-    running.process().say(output, "stopped");
+pub(super) async fn stop(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    for running in Found::all_running(places, targets).await? {
+        running.stop(places, output).await?;
+        running.process().say(output, "stopped");
+    }
     Ok(())
 }
 
-pub(super) async fn start(places: &Places, target: &Target, output: Output) -> Outcome<()> {
-    launch(places, target, output).await?.say(output, "started");
+pub(super) async fn start(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    let stopped = targets.iter().map(|target| Found::stopped(places, target));
+    for found in distinct(stopped.collect::<Outcome<_>>()?) {
+        found.start(places, output).await?.say(output, "started");
+    }
     Ok(())
 }
 
-pub(super) async fn restart(places: &Places, target: &Target, output: Output) -> Outcome<()> {
-    let running = Running::find(places, target).await?;
-    running.stop(places, output).await?;
-    let stopped = match running {
-        Running::Node(node) => Target::Node(NodeRef::Id(node.id)),
-        Running::Master(master) => Target::Master(master.name),
-    };
-    launch(places, &stopped, output).await?.say(output, "restarted");
+pub(super) async fn restart(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    for running in Found::all_running(places, targets).await? {
+        running.stop(places, output).await?;
+        let (name, flag) = (running.process().name, places.name_flag());
+        let stays = format!("{name} was stopped; see whether it runs again: holdfast ps{flag}");
+        let started = running.start(places, output).await;
+        started.map_err(|failure| failure.and_help(stays))?.say(output, "restarted");
+    }
     Ok(())
 }
 
-pub(super) async fn pause(places: &Places, target: &Target, output: Output) -> Outcome<()> {
-    let process = Running::find(places, target).await?.process();
-    process.pause().await?;
-    process.say(output, "paused");
+pub(super) async fn pause(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    for running in Found::all_running(places, targets).await? {
+        running.process().pause().await?;
+        running.process().say(output, "paused");
+    }
     Ok(())
 }
 
-/// Resumes the target, or all that are frozen.
-pub(super) async fn resume(
-    places: &Places,
-    target: Option<&Target>,
-    output: Output,
-) -> Outcome<()> {
-    let paused = match target {
-        Some(target) => vec![Running::find(places, target).await?.process()],
-        None => {
+/// Resumes the targets, or all that are frozen.
+pub(super) async fn resume(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
+    let paused: Vec<Process> = match targets {
+        [_, ..] => Found::all_running(places, targets).await?.iter().map(Found::process).collect(),
+        [] => {
             let (cluster, masters) =
                 (LocalCluster::require(places)?, LocalMaster::load_all(places)?);
             let all =
@@ -108,44 +113,65 @@ pub(super) fn master(places: &Places, name: &str) -> Outcome<LocalMaster> {
     })
 }
 
-async fn launch(places: &Places, target: &Target, output: Output) -> Outcome<Process> {
-    match target {
-        Target::Node(NodeRef::Id(id)) => Ok((&nodes::start_one(places, *id, output).await?).into()),
-        Target::Node(NodeRef::Leader) => {
-            Err(Failure::new(Code::Usage, "\"leader\" does not name a stopped node")
-                .help("name the node, as holdfast ps lists it"))
-        }
-        Target::Master(name) => {
-            Ok((&masters::start(places, master(places, name)?, output).await?).into())
-        }
-    }
+fn distinct(mut all: Vec<Found>) -> Vec<Found> {
+    let mut names = BTreeSet::new();
+    all.retain(|found| names.insert(found.process().name));
+    all
 }
 
-impl Running {
-    async fn find(places: &Places, target: &Target) -> Outcome<Running> {
-        match target {
-            Target::Node(node) => nodes::running(places, *node).await.map(Running::Node),
-            Target::Master(name) => match master(places, name)? {
-                master if master.pid().is_some() => Ok(Running::Master(master)),
-                _ => Err(nodes::not_running(places, name)),
-            },
+impl Found {
+    async fn all_running(places: &Places, targets: &[Target]) -> Outcome<Vec<Found>> {
+        let mut all = Vec::new();
+        for target in targets {
+            all.push(match target {
+                Target::Node(node) => Found::Node(nodes::running(places, *node).await?),
+                Target::Master(name) => match master(places, name)? {
+                    master if master.pid().is_some() => Found::Master(master),
+                    _ => return Err(nodes::not_running(places, name)),
+                },
+            });
         }
+        Ok(distinct(all))
+    }
+
+    fn stopped(places: &Places, target: &Target) -> Outcome<Found> {
+        let found = match target {
+            Target::Node(NodeRef::Id(id)) => {
+                Found::Node(LocalCluster::require(places)?.node(*id)?.clone())
+            }
+            Target::Node(NodeRef::Leader) => {
+                return Err(Failure::new(Code::Usage, "\"leader\" does not name a stopped node")
+                    .help("name the node, as holdfast ps lists it"));
+            }
+            Target::Master(name) => Found::Master(master(places, name)?),
+        };
+        match found.process() {
+            process if process.state() == ProcessState::Stopped => Ok(found),
+            process => Err(nodes::already_running(places, &process.name)),
+        }
+    }
+
+    async fn start(self, places: &Places, output: Output) -> Outcome<Process> {
+        Ok(match self {
+            Found::Node(node) => (&nodes::start_one(places, node.id, output).await?).into(),
+            Found::Master(master) => (&masters::start(places, master, output).await?).into(),
+        })
     }
 
     fn process(&self) -> Process {
         match self {
-            Running::Node(node) => node.into(),
-            Running::Master(master) => master.into(),
+            Found::Node(node) => node.into(),
+            Found::Master(master) => master.into(),
         }
     }
 
     async fn stop(&self, places: &Places, output: Output) -> Outcome<()> {
         match self {
-            Running::Node(node) => {
+            Found::Node(node) => {
                 nodes::stop_one(node, output).await?;
                 nodes::forget(places, node.id).await
             }
-            Running::Master(master) => {
+            Found::Master(master) => {
                 if let [(name, Ended::Killed)] =
                     &masters::stop(places, std::slice::from_ref(master)).await?[..]
                 {

@@ -2,8 +2,10 @@
 //!
 //! The first node forms a new cluster, and the others join it. A node that has been a voter is restarted without the
 //! flags that form or join a cluster. If its directory was wiped, the node thus notices that instead of initialising
-//! the directory again. If a new cluster on empty directories fails to start, its processes and data are removed. If
-//! any other cluster fails to start, its running nodes keep running.
+//! the directory again. A new cluster whose directory has the data of nodes continues with those nodes.
+//!
+//! If a new cluster fails to start, its processes and its state file are removed, and so is its data unless some existed
+//! before. If a known cluster fails to start, its running nodes keep running.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,8 +25,9 @@ use crate::cluster::local::{
 };
 use crate::cluster::probe::{self, NodeStatus};
 use crate::files::dirs;
-use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
-use crate::words::parse_duration;
+use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, shell};
+use crate::system::noting_interruption;
+use crate::words::{listed, parse_duration};
 
 /// The default number of nodes.
 const NODES_DEFAULT: u8 = 3;
@@ -79,7 +82,10 @@ impl UpArgs {
 }
 
 pub(crate) async fn run(args: &UpArgs, output: Output) -> Outcome<Exit> {
-    up(&Places::of(&args.local.name)?, args, output).await?.print(output);
+    let places = Places::of(&args.local.name)?;
+    noting_interruption(output, &what_stays(&places), up(&places, args, output))
+        .await?
+        .print(output);
     Ok(Exit::Done)
 }
 
@@ -91,14 +97,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     let deadline = begin + args.timeout;
     let seen = match launch.run(places, deadline, args.is_timeout_fixed).await {
         Ok(seen) => seen,
-        Err(failure) => {
-            return Err(match launch.give_up(places).await {
-                Ok(()) => failure,
-                Err(left) => {
-                    failure.and_help(format!("the cluster was not removed: {}", left.what))
-                }
-            });
-        }
+        Err(failure) => return Err(launch.fail(places, failure).await),
     };
     drop(waiting);
     let took = begin.elapsed();
@@ -117,7 +116,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
 struct Launch {
     cluster: LocalCluster,
     started: Vec<Started>,
-    /// The first node as this command started it, if neither a state file nor data existed before.
+    /// The first node as this command started it, if no state file existed before.
     founder: Option<LocalNode>,
 }
 
@@ -132,15 +131,28 @@ impl Launch {
         };
         require_ports(&cluster)?;
         network::ensure(places, &mut cluster, &lock).await?;
-        let is_new = loaded.is_none() && cluster.nodes.iter().all(|node| node.made_here);
-        let start_of = |node: &LocalNode| match (node.joined, node.id) {
-            (true, _) => Some(Start::Existing),
-            (false, 1) => Some(Start::Form),
-            (false, _) => None,
+        let (endpoints, is_formed) =
+            (cluster.endpoints(), cluster.nodes.iter().any(|node| node.id != 1 && node.has_data()));
+        let start_of = |node: &LocalNode| {
+            let others =
+                Vec::from_iter(endpoints.iter().filter(|at| **at != node.endpoint).cloned());
+            match (node.joined, is_formed) {
+                (true, _) => Some(Start::Existing),
+                (false, true) if others.is_empty() => Some(Start::Existing),
+                // Any node may be needed for a quorum. Told to join, members find each other at new ports.
+                (false, true) => Some(Start::Join(others)),
+                (false, false) => (node.id == 1).then_some(Start::Form),
+            }
         };
-        let started = start_stopped(places, &mut cluster, &lock, start_of)?;
-        let founder = cluster.nodes.first().filter(|_| is_new).cloned();
-        Ok(Self { cluster, started, founder })
+        cluster.save(places, &lock)?;
+        let started = start_stopped(places, &mut cluster, &lock, start_of);
+        drop(lock);
+        let founder = cluster.nodes.first().filter(|_| loaded.is_none()).cloned();
+        let mut launch = Self { cluster, started: Vec::new(), founder };
+        match started {
+            Ok(started) => Ok(Self { started, ..launch }),
+            Err(failure) => Err(launch.fail(places, failure).await),
+        }
     }
 
     /// Starts the nodes that have to join. Then waits until all nodes are voters and have applied a test write.
@@ -172,6 +184,8 @@ impl Launch {
             startup.started.extend(start_stopped(places, &mut self.cluster, &lock, start_of)?);
         }
         startup.until_all_vote(&joining).await?;
+        let new = self.cluster.nodes.iter().filter(|node| !node.joined);
+        startup.until_recorded(&Vec::from_iter(new.map(|node| node.endpoint.clone()))).await?;
         let revision = ready::write(&endpoints, deadline).await?;
         let seen = startup.until_all_applied(revision).await?;
         self.note_joined(places, &[wanted, joining].concat()).await?;
@@ -194,9 +208,19 @@ impl Launch {
         Ok(())
     }
 
-    /// Cleans up after a new cluster failed to start. Does nothing if the cluster or any node's data existed before.
-    async fn give_up(&mut self, places: &Places) -> Outcome<()> {
-        let Some(founder) = &self.founder else { return Ok(()) };
+    /// Undoes the start of a new cluster, or adds to the error what stays.
+    async fn fail(&mut self, places: &Places, failure: Failure) -> Failure {
+        let Some(founder) = self.founder.take() else {
+            return failure.and_help(what_stays(places));
+        };
+        let failure = advise_on_data(places, &self.cluster, failure);
+        match self.give_up(places, &founder).await {
+            Ok(()) => failure,
+            Err(left) => failure.and_help(format!("the cluster was not removed: {}", left.what)),
+        }
+    }
+
+    async fn give_up(&mut self, places: &Places, founder: &LocalNode) -> Outcome<()> {
         let _lock = Lock::take(places).await?;
         // If its first node has changed, another command has finished, stopped or replaced the cluster.
         let ours = LocalCluster::load(places)?.filter(|it| it.nodes.first() == Some(founder));
@@ -206,7 +230,9 @@ impl Launch {
         }
         control::stop_all(&cluster.nodes).await?;
         network::stop(&cluster).await;
-        for node in &cluster.nodes {
+        // A node that has joined older data may be a voter by now.
+        let is_fresh = cluster.nodes.iter().all(|node| node.made_here || !node.has_data());
+        for node in cluster.nodes.iter().filter(|node| node.made_here && is_fresh) {
             // Ignore errors, because the next `holdfast up` finds and reports any leftover files.
             let _left = fs::remove_dir_all(&node.data_dir);
         }
@@ -219,6 +245,39 @@ impl Launch {
             1 => "one node".to_owned(),
             count => format!("{count} nodes"),
         }
+    }
+}
+
+fn what_stays(places: &Places) -> String {
+    let flag = places.name_flag();
+    format!(
+        "what has started keeps running: holdfast ps{flag} lists it, and holdfast down{flag} stops it"
+    )
+}
+
+/// Says how to go on if a new cluster cannot start from the data that it found.
+fn advise_on_data(places: &Places, cluster: &LocalCluster, failure: Failure) -> Failure {
+    let found = || cluster.nodes.iter().filter(|node| !node.made_here && node.has_data());
+    let names = Vec::from_iter(found().map(LocalNode::name));
+    let dirs = Vec::from_iter(found().map(|node| shell::path(&node.data_dir))).join(" ");
+    let new = cluster.data_dir.with_added_extension("recovered");
+    let recover = format!(
+        "make a new cluster from this data: holdfast recover {dirs} --into {} && holdfast up{} --base-port 0 --data-dir {}",
+        shell::path(&new.join("n1")),
+        places.name_flag(),
+        shell::path(&new)
+    );
+    if failure.code == Code::CopiedDirectory {
+        failure.help(format!("use the original, or {recover}"))
+    } else if failure.code == Code::Removed {
+        failure.help("move the directory of that node away, and run this command again")
+    } else if failure.code == Code::NotReady && !names.is_empty() {
+        let (dir, names) = (cluster.data_dir.display(), listed(&names, "and"));
+        failure
+            .and_cause(format!("{dir} already had the data of {names}"))
+            .and_help(format!("if their cluster has other members, {recover}"))
+    } else {
+        failure
     }
 }
 
@@ -242,18 +301,27 @@ fn start_stopped(
 
 /// Chooses the nodes, ports and directories of a new cluster, without starting anything.
 fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
-    let count = args.nodes.unwrap_or(NODES_DEFAULT);
-    let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
-        0 => ports::pick_free(count)?,
-        base => ports::from_base(base, count)?,
-    };
     let data_dir = match &args.data_dir {
         None => places.data_dir.clone(),
         Some(dir) => dirs::data_dir(dir)?,
     };
     let mut cluster = LocalCluster::new(places, data_dir);
     cluster.links = args.links();
+    let stored = cluster.stored_nodes();
+    let found = u8::try_from(stored.len()).unwrap_or(u8::MAX);
+    let count = args.nodes.unwrap_or(if found > 1 { found } else { NODES_DEFAULT });
+    if count < found {
+        let what = format!("{} has the data of {found} nodes", cluster.data_dir.display());
+        return Err(Failure::new(Code::ClusterExists, what)
+            .help("leave out --nodes, or choose another --data-dir"));
+    }
+    let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
+        0 => ports::pick_free(count)?,
+        base => ports::from_base(base, count)?,
+    };
+    let mut stored = stored.into_iter();
     for (client_port, peer_port) in pairs {
+        cluster.next_node = stored.next().unwrap_or(cluster.next_node);
         cluster.add(places, client_port, peer_port);
     }
     Ok(cluster)

@@ -1,5 +1,6 @@
 //! Tests the command line's local cluster. The tests cut, slow and heal its network as a user would.
 
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
@@ -8,6 +9,8 @@ use holdfast_cluster_tests::{
     wait_for,
 };
 use serde_json::{Value, json};
+
+use crate::quick::commands::transcripts::check;
 
 /// Runs `scripts/cluster`, which must succeed, and returns its output.
 pub(super) fn script(user: &User, line: &str) -> anyhow::Result<String> {
@@ -95,7 +98,7 @@ async fn a_network_that_is_gone_comes_back_and_one_that_is_not_there_says_so() -
     let local = User::new()?;
     local.ok("up --base-port 0 -n 1")?;
     let file = local.local_clusters().join("default/cluster.json");
-    let network = |file: &std::path::Path| -> anyhow::Result<Option<i64>> {
+    let network = |file: &Path| -> anyhow::Result<Option<i64>> {
         let cluster: Value = serde_json::from_slice(&std::fs::read(file)?)?;
         Ok(cluster["network"]["pid"].as_i64())
     };
@@ -180,4 +183,14 @@ async fn a_fail_over_outlasts_a_cluster_that_stalls() -> anyhow::Result<()> {
     local.ok("local resume")?;
     ensure!(scene.await??.contains("was refused"));
     Ok(())
+}
+
+#[test]
+fn its_commands_say_what_happened() -> anyhow::Result<()> {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let script = here.join("../scripts/cluster");
+    check(
+        &here.join("tests/system/commands/local_cluster.txt"),
+        &[("SCRIPT", &script.to_string_lossy())],
+    )
 }

@@ -31,8 +31,15 @@ first_lines() (
   kill $!
 )
 
+# advice WORDS: runs the command that the last error has advised after these words and a colon.
+advice() {
+  local pattern="$1: (holdfast [^"$'\n'"]*)"
+  [[ $last_error =~ $pattern ]] && eval "${BASH_REMATCH[1]}"
+}
+
 # record CODE TEXT: prints the command that has just ended, and its output.
 record() {
+  ((!$1)) || last_error=$(<"$STEPS/err")
   if (($1)); then printf '%s  # exit %s\n' "$2" "$1"; else printf '%s\n' "$2"; fi
   [[ ! -s $STEPS/out ]] || masked '|' <"$STEPS/out"
   [[ ! -s $STEPS/err ]] || without_progress "$STEPS/err" | masked '!'
