@@ -5,6 +5,8 @@ use std::time::Duration;
 use holdfast_proto::v1 as proto;
 
 use super::change_sources::{ChangeSources, Claimant};
+use super::watch::WatchOptions;
+use super::watch::events::WatchFilter;
 use crate::base::{Error, millis};
 use crate::engine::{Client, numbered};
 
@@ -13,6 +15,8 @@ use crate::engine::{Client, numbered};
 pub struct Move {
     client: Client,
     request: proto::GetMoveRequest,
+    /// The revision at which the move began.
+    revision: u64,
 }
 
 /// How far a move has come.
@@ -57,10 +61,12 @@ impl ChangeSources {
             lease_id,
             wait_ms: millis(wait),
         };
-        let Some(token) = client.write(request).await?.token else { return Ok(None) };
+        let begun = client.write(request).await?;
+        let Some(token) = begun.token else { return Ok(None) };
+        let revision = begun.header.ok_or_else(|| Error::malformed("BeginMove", None))?.revision;
         let request =
             proto::GetMoveRequest { read: None, namespace, changesource_id, lease_id, token };
-        Ok(Some(Move { client, request }))
+        Ok(Some(Move { client, request, revision }))
     }
 
     /// Whether a move has asked the owner of this claim to release it. Linearizable.
@@ -76,11 +82,11 @@ impl ChangeSources {
             lease_id,
             token: owner.token,
         };
-        match (Move { client: self.client.clone(), request }).stage().await {
+        match self.client.read(request).await {
             Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
                 Ok(false)
             }
-            stage => Ok(stage? == MoveStage::Stopping),
+            found => Ok(found?.stage() == proto::MoveStage::Stopping),
         }
     }
 }
@@ -103,6 +109,16 @@ impl Move {
                 Err(Error::malformed("GetMove", found.header.as_ref()))
             }
         }
+    }
+
+    /// Waits until the old claim has ended. Returns true if the move ended it at once, without asking its owner to stop.
+    ///
+    /// # Errors
+    /// The errors of [`Client::watch`]. Refused as `COMPACTED` if no node has the history since the move began.
+    pub async fn was_immediate(&self) -> Result<bool, Error> {
+        let filters = vec![WatchFilter::ChangeSource(Some(self.request.changesource_id))];
+        let options = WatchOptions { from_revision: Some(self.revision), filters };
+        Ok(self.client.watch(options).await?.next().await?.revision == self.revision)
     }
 
     /// Ends the old claim, though its owner may still work. Returns false if the claim had already ended.

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use holdfast_client::{ChangeSource, Claimant, Claimed, HeldBy, Instance, OpenedLease};
+use holdfast_client::{ChangeSource, Claimant, Claimed, HeldBy, Instance, Master, OpenedLease};
 use holdfast_node::schema::owners::{self, Owner};
 use serde_json::{Value, json};
 
 use super::claim_args::ClaimArgs;
 use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome, Output, or_dash, shell};
+use crate::system::StopSignals;
 use crate::words::{human, millis};
 
 pub(super) async fn claim(
@@ -21,21 +22,10 @@ pub(super) async fn claim(
     output: Output,
 ) -> Outcome<()> {
     let (name, master) = (args.operands()?.0, args.master.as_str());
-    let sources = connection.client.change_sources();
-    let id = connection.call(sources.find_id(name)).await?;
-    let (claimed, has_lease) = match args.ttl {
-        None => {
-            let master_id = connection.call(connection.client.masters().find_id(master)).await?;
-            let found = connection.call(connection.client.masters().get(master_id)).await?;
-            let has_lease = found.is_some_and(|master| master.lease.is_some());
-            (connection.call(sources.set_master(id, master_id)).await?, has_lease)
-        }
-        Some(ttl) => {
-            let lease = open_lease(connection, master, ttl).await?;
-            (connection.call(sources.claim(lease, id)).await?, true)
-        }
+    let (fence, has_lease) = match args.ttl {
+        None => claim_plainly(connection, name, master).await?,
+        Some(ttl) => (claim_for(connection, name, master, ttl, output).await?, true),
     };
-    let fence = granted(name, master, claimed)?;
     say_granted(output, "claimed", name, master, fence);
     if !has_lease && !args.quiet {
         output.note(
@@ -46,14 +36,79 @@ pub(super) async fn claim(
     Ok(())
 }
 
-/// Opens a lease that is never renewed, so that its claims expire.
-async fn open_lease(connection: &Connection, master: &str, ttl: Duration) -> Outcome<u64> {
-    let masters = connection.client.masters();
-    let instance = Instance::random();
-    match connection.call(masters.open_lease(master, &instance, ttl)).await? {
-        OpenedLease::Granted(lease) => Ok(lease.id),
-        OpenedLease::HeldBy(held) => Err(name_taken(&held)),
+/// Claims under the master's lease, if it has one. Returns the fence, and whether it has.
+async fn claim_plainly(connection: &Connection, name: &str, master: &str) -> Outcome<(u64, bool)> {
+    let (sources, masters) = (connection.client.change_sources(), connection.client.masters());
+    let id = connection.call(sources.find_id(name)).await?;
+    let master_id = connection.call(masters.find_id(master)).await?;
+    let has_lease =
+        connection.call(masters.get(master_id)).await?.is_some_and(|it| it.lease.is_some());
+    let claimed = connection.call(sources.set_master(id, master_id)).await?;
+    if let Claimed::AlreadyClaimed(owner @ Claimant { lease: None, .. }) = &claimed
+        && sources.waiting(id).await.is_ok_and(|queue| queue.is_some_and(|it| it.is_empty()))
+    {
+        let take = shell::command("changesource move", &[name, master], &[]);
+        return Err(owned(name, owner).help(format!("wait for it, or take it: {take}")));
     }
+    Ok((granted(name, master, claimed)?, has_lease))
+}
+
+/// Claims under a new lease that is never renewed. Opening it ends the master's other claims, so all that can refuse
+/// the claim is read first.
+async fn claim_for(
+    connection: &Connection,
+    name: &str,
+    master: &str,
+    ttl: Duration,
+    output: Output,
+) -> Outcome<u64> {
+    let (sources, masters) = (connection.client.change_sources(), connection.client.masters());
+    let known = connection.call(masters.list()).await?.into_iter().find(|it| it.name == master);
+    if let Some(Master { id, name, lease: Some(lease), lease_remaining, .. }) = known {
+        return Err(has_lease(&HeldBy { master: id, name, lease, remaining: lease_remaining }));
+    }
+    let id = connection.call(sources.find_id(name)).await?;
+    let mut ended = match known {
+        Some(known) => connection.call(sources.list(None, Some(known.id))).await?,
+        None => Vec::new(),
+    };
+    let (owner, group) =
+        connection.call(sources.get(id)).await?.map_or((None, None), |it| (it.claimant, it.group));
+    if let Some(owner) = owner.filter(|owner| owner.master_name != master) {
+        return granted(name, master, Claimed::AlreadyClaimed(owner));
+    }
+    let _finishes_first = StopSignals::listen()?;
+    let lease = match connection.call(masters.open_lease(master, &Instance::random(), ttl)).await? {
+        OpenedLease::Granted(lease) => lease.id,
+        OpenedLease::HeldBy(held) => return Err(has_lease(&held)),
+    };
+    match connection.call(sources.claim(lease, id)).await.and_then(|it| granted(name, master, it)) {
+        Ok(fence) => {
+            ended.retain(|it| it.id != id && (group.is_none() || it.group != group));
+            if let Some(ended) = ended_text(master, &ended) {
+                output.note(&ended);
+            }
+            Ok(fence)
+        }
+        Err(failure) => {
+            let failure = ended_text(master, &ended).into_iter().fold(failure, Failure::and_help);
+            let expire = shell::command("master expire", &[master], &[]);
+            Err(match masters.close_lease(lease).await {
+                Ok(_) => failure,
+                Err(_) => failure.and_help(format!("the new lease may stay; end it: {expire}")),
+            })
+        }
+    }
+}
+
+fn ended_text(master: &str, ended: &[ChangeSource]) -> Option<String> {
+    let names = Vec::from_iter(ended.iter().map(|it| it.name.as_str())).join(", ");
+    (!ended.is_empty())
+        .then(|| format!("opening a lease has ended the claims of {master} on {names}"))
+}
+
+fn has_lease(held: &HeldBy) -> Failure {
+    name_taken(held).and_help("a release ends no lease; to claim under this one, leave out --ttl")
 }
 
 /// The error for a master's name that has the lease of another process.
@@ -73,10 +128,14 @@ pub(super) fn name_taken(held: &HeldBy) -> Failure {
 pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64> {
     match claimed {
         Claimed::Granted { token } => Ok(token),
-        Claimed::AlreadyClaimed(owner) => Err(owned(name, &owner).help(format!(
-            "wait for it, or take it: {}",
-            shell::command("changesource move", &[name, master], &[])
-        ))),
+        Claimed::AlreadyClaimed(owner) => {
+            let stand_by =
+                shell::command("changesource claim", &[name], &[&shell::option("--as", master)]);
+            let take = shell::command("changesource move", &[name, master], &[]);
+            Err(owned(name, &owner)
+                .help(format!("stand by for it: {stand_by} -- COMMAND"))
+                .and_help(format!("a master that stands by can take it: {take}")))
+        }
     }
 }
 
@@ -183,11 +242,7 @@ mod tests {
         let failure = granted("git-main", "master-c", Claimed::AlreadyClaimed(claimant(Some(9))))
             .unwrap_err();
         assert_eq!(failure.code.exit().number(), 1);
-        assert_eq!(
-            anstream::adapter::strip_str(&failure.to_text()).to_string(),
-            "error[claimed]: git-main is owned by master-a (fence 12, lease 6.8 s left)\n   help: \
-             wait for it, or take it: holdfast changesource move git-main master-c"
-        );
+        assert_eq!(failure.what, "git-main is owned by master-a (fence 12, lease 6.8 s left)");
         assert_eq!(failure.to_json()["fence"], "12");
         assert_eq!(claim_text(&claimant(None)), "fence 12, no lease");
         let claimed = Claimed::Granted { token: 13 };

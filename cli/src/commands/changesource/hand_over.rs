@@ -1,7 +1,6 @@
 //! `holdfast changesource move`: moves a change source from its owner to the named master.
 //!
-//! The cluster puts the target first in the queue, and asks the owner to stop. This command follows the move, and
-//! forces it when `--wait` is over.
+//! The cluster puts the target first in the queue, and asks the owner to stop. `move_progress.rs` follows it from there.
 //!
 //! Below feature level 6 no master can jump the queue. The command then sends every master ahead of the target to the
 //! back, and releases the owner's claim. If it is killed while a master is out of the queue, that master asks again
@@ -13,22 +12,22 @@
 //! - The command releases the claim only if the claim still has the fence that the command read. So a master that got
 //!   the claim in the meantime keeps the claim.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{ChangeSource, Error, Master, Move, MoveStage};
-use tokio::time::sleep;
+use holdfast_client::{ChangeSource, Claimant, Error, Master};
+use tokio::time::{Instant, sleep};
 
-use super::claim::{claim_text, find, granted, granted_json, say_granted};
-use crate::cluster::Connection;
+use super::claim::{claim_text, find, granted, say_granted};
+use super::move_progress::{GOES_ON, LOOK_AGAIN_AFTER, Mover, OldOwner};
+use crate::cluster::{CallArgs, Connection};
 use crate::commands::guarded::parse_wait;
-use crate::output::{Code, Failure, Outcome, Output, Progress, shell};
-use crate::words::{human, nearest};
+use crate::output::{Code, Failure, Outcome, Output, shell};
+use crate::system::{StopSignals, noting_interruption};
+use crate::words::nearest;
 
-/// Pause between checks of whether the new owner has the change source.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
-/// The pause grows to this while an owner stops.
-const LOOK_AGAIN_MAX: Duration = Duration::from_millis(50);
+/// How long a move without any stated time waits for the end of a silent owner's lease.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest `--wait` that the cluster accepts.
 const MOVE_WAIT_MAX: Duration = Duration::from_hours(24);
 
@@ -39,58 +38,74 @@ pub(crate) struct MoveArgs {
     /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
     master: String,
     /// How long the owner's command may take to stop before it is killed; added to --timeout. A bare number is seconds,
-    /// and 0 moves at once [default: half of --timeout]
+    /// and 0 moves at once [default: half of --timeout; without that flag, a silent owner also gets the rest of its
+    /// lease, up to 60s]
     #[arg(short, long, value_parser = parse_wait)]
     wait: Option<Duration>,
 }
 
-/// One run of the command.
-struct Mover<'a> {
-    connection: &'a Connection,
-    args: &'a MoveArgs,
-    wait: Duration,
-    deadline: Instant,
-    output: Output,
-}
-
 /// Runs `holdfast changesource move`.
-pub(super) async fn run(connection: &Connection, args: &MoveArgs, output: Output) -> Outcome<()> {
-    let (MoveArgs { name, master, .. }, timeout) = (args, connection.client.call_timeout());
+pub(super) async fn run(
+    connection: &Connection,
+    call: &CallArgs,
+    args: &MoveArgs,
+    output: Output,
+) -> Outcome<()> {
+    let (MoveArgs { name, master, .. }, timeout) = (args, call.timeout());
     let wait = args.wait.unwrap_or((timeout / 2).min(MOVE_WAIT_MAX));
     let deadline = Instant::now() + timeout + args.wait.unwrap_or_default();
+    let mut mover = Mover { name, master, wait, extension: Duration::ZERO, deadline, output };
     let (sources, mut has_moved) = (connection.client.change_sources(), false);
-    let mut source = find(connection, name).await?;
+    let id = find(connection, name).await?.id;
     loop {
         // Read the queue first, then the owner. In the other order, both reads would miss a waiter that becomes owner.
-        let queue = queue(connection, source.id).await?;
-        source = find(connection, name).await?;
+        let read =
+            async { Outcome::Ok((queue(connection, id).await?, find(connection, name).await?)) };
+        let (queue, source) = match read.await {
+            Err(failure) if has_moved && Instant::now() >= deadline => {
+                return Err(mover.unknown(&failure.what));
+            }
+            Err(failure)
+                if has_moved && [Code::NoQuorum, Code::Unreachable].contains(&failure.code) =>
+            {
+                continue;
+            }
+            read => read?,
+        };
         let owner = source.claimant.as_ref();
         if let Some(owner) = owner.filter(|owner| owner.master_name == *master) {
-            if connection.call(sources.is_moving(source.id, owner)).await? {
+            if has_moved {
+                mover.say_moved(owner.token, OldOwner::NotAsked, false);
+            } else if connection.call(sources.is_moving(id, owner)).await? {
                 return Err(leaving(name, master));
+            } else {
+                say_granted(output, "unchanged", name, master, owner.token);
             }
-            let did = if has_moved { "moved" } else { "unchanged" };
-            say_granted(output, did, name, master, owner.token);
             return Ok(());
         }
         if Instant::now() >= deadline {
             return Err(overtaken(&source, master));
         }
         let Some(lease) = queue.iter().find(|it| it.name == *master).and_then(|it| it.lease) else {
-            return by_hand(connection, &source, &queue, master, output).await;
+            let fence = by_hand(connection, &source, &queue, master).await?;
+            mover.say_moved(fence, OldOwner::NotAsked, false);
+            return Ok(());
         };
-        match sources.begin_move(source.id, lease, wait).await {
+        if let (Some(owner), None, None) = (owner, args.wait, call.timeout) {
+            mover.extension = owner.lease_remaining.min(LEASE_WAIT_MAX).saturating_sub(wait);
+        }
+        match sources.begin_move(id, lease, wait).await {
             Ok(Some(begun)) => {
-                return Mover { connection, args, wait, deadline, output }.follow(&begun).await;
+                if noting_interruption(output, GOES_ON, mover.follow(&begun)).await? {
+                    return Ok(());
+                }
+                let source = find(connection, name).await.map_err(|it| mover.unknown(&it.what))?;
+                return Err(overtaken(&source, master));
             }
             Ok(None) => {}
             Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
-                for ahead in queue.iter().take_while(|it| it.name != *master) {
-                    put_behind(connection, source.id, ahead).await?;
-                }
-                if let Some(owner) = owner {
-                    has_moved |= connection.call(sources.release(source.id, owner.token)).await?;
-                }
+                let ahead = queue.iter().take_while(|it| it.name != *master);
+                has_moved |= make_way(connection, id, ahead, owner).await?;
             }
             Err(error) => return Err(connection.explain(&error).await),
         }
@@ -98,48 +113,24 @@ pub(super) async fn run(connection: &Connection, args: &MoveArgs, output: Output
     }
 }
 
-impl Mover<'_> {
-    async fn follow(&self, begun: &Move) -> Outcome<()> {
-        let (connection, MoveArgs { name, master, .. }) = (self.connection, self.args);
-        let (began, mut is_forced) = (Instant::now(), false);
-        let progress = Progress::start(self.output, format!("waiting for {master} to take over"));
-        let (fence, has_killed) = loop {
-            match connection.ok(begun.stage().await).await? {
-                MoveStage::Done { token, has_killed, .. } => break (token, has_killed),
-                MoveStage::Missed => return Err(overtaken(&find(connection, name).await?, master)),
-                MoveStage::Stopping if began.elapsed() >= self.wait => {
-                    is_forced = connection.ok(begun.force().await).await?;
-                }
-                MoveStage::Starting if Instant::now() >= self.deadline => return Err(self.silent()),
-                MoveStage::Stopping | MoveStage::Starting => {}
-            }
-            sleep((began.elapsed() / 10).clamp(LOOK_AGAIN_AFTER, LOOK_AGAIN_MAX)).await;
-        };
-        drop(progress);
-        self.output.answer(&format!("moved  fence {fence}"), || {
-            let mut json = granted_json("moved", name, master, fence);
-            (json["killed"], json["forced"]) = (has_killed.into(), is_forced.into());
-            json
-        });
-        let wait = human(self.wait);
-        if has_killed {
-            self.output.note(&format!(
-                "the old owner's command did not stop in time, and was killed; give it more than {wait} with --wait"
-            ));
-        } else if is_forced {
-            self.output.note(&format!(
-                "the move was forced, because the old owner did not answer within --wait ({wait}); its command may run until its lease ends"
-            ));
-        }
-        Ok(())
+/// Moves a change source below feature level 6. Returns whether that has ended the owner's claim.
+async fn make_way(
+    connection: &Connection,
+    source: i64,
+    ahead: impl Iterator<Item = &Master>,
+    owner: Option<&Claimant>,
+) -> Outcome<bool> {
+    let _finishes_first = StopSignals::listen()?;
+    let stays =
+        |failure: Failure| failure.and_help("the order of the waiting masters may have changed");
+    for master in ahead {
+        put_behind(connection, source, master).await.map_err(stays)?;
     }
-
-    fn silent(&self) -> Failure {
-        let MoveArgs { name, master, .. } = self.args;
-        Failure::new(Code::Claimed, format!("{name} went to {master}, which has not taken over"))
-            .cause("it has died, or cannot reach the cluster")
-            .help("the next master takes over when that lease ends, or after another move")
-    }
+    let Some(owner) = owner else { return Ok(false) };
+    connection
+        .call(connection.client.change_sources().release(source, owner.token))
+        .await
+        .map_err(stays)
 }
 
 /// The masters that wait for a change source, in the order in which they will get it.
@@ -177,13 +168,13 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
 }
 
 /// Moves the change source to a master that is not queued. This works only for a manual claim, which has no lease.
+/// Returns the new fence.
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,
     queue: &[Master],
     master: &str,
-    output: Output,
-) -> Outcome<()> {
+) -> Outcome<u64> {
     let owner = source.claimant.as_ref().filter(|owner| owner.lease.is_none());
     let masters = connection.call(connection.client.masters().list()).await?;
     let known = masters.iter().find(|known| known.name == master);
@@ -191,11 +182,18 @@ async fn by_hand(
         return Err(not_waiting(source, queue, master));
     };
     let sources = connection.client.change_sources();
+    let _finishes_first = StopSignals::listen()?;
     connection.call(sources.release(source.id, owner.token)).await?;
-    let claimed = connection.call(sources.set_master(source.id, known.id)).await?;
-    let fence = granted(&source.name, master, claimed)?;
-    say_granted(output, "moved", &source.name, master, fence);
-    Ok(())
+    let claimed =
+        connection.call(sources.set_master(source.id, known.id)).await.map_err(|failure| {
+            let claim = shell::command(
+                "changesource claim",
+                &[&source.name],
+                &[&shell::option("--as", master)],
+            );
+            failure.help(format!("{} was released; finish with {claim}", source.name))
+        })?;
+    granted(&source.name, master, claimed)
 }
 
 fn not_waiting(source: &ChangeSource, queue: &[Master], master: &str) -> Failure {

@@ -6,6 +6,7 @@ mod group;
 mod hand_over;
 mod holder;
 mod list;
+mod move_progress;
 pub(super) mod waiters;
 
 use clap::{Args, Subcommand};
@@ -97,7 +98,7 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
         ChangesourceVerb::Release { name, fence } => {
             release(&connection, name, *fence, output).await
         }
-        ChangesourceVerb::Move(args) => hand_over::run(&connection, args, output).await,
+        ChangesourceVerb::Move(verb) => hand_over::run(&connection, &args.call, verb, output).await,
         ChangesourceVerb::Remove { name } => remove(&connection, name, output).await,
         ChangesourceVerb::Group { verb } => group::run(&connection, verb, output).await,
     };

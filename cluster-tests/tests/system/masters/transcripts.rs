@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::{Cluster, Options, released, skip};
 
 use crate::quick::commands::transcripts::check;
@@ -46,4 +47,16 @@ async fn a_move_stops_first() -> anyhow::Result<()> {
 async fn masters_movers_and_nodes_of_0_8_0() -> anyhow::Result<()> {
     let Some(old) = released("0.8.0")? else { return Ok(()) };
     run("released.txt", &[("OLD", &old.to_string_lossy())]).await
+}
+
+#[test]
+fn a_move_through_an_outage() -> anyhow::Result<()> {
+    check(&Path::new(HERE).join("outages.txt"), &[("HERE", HERE)])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_on_a_frozen_disk_gives_way() -> anyhow::Result<()> {
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    let disk = LoopFs::create(base, 64 << 20)?;
+    run("frozen_disk.txt", &[("DISK", &disk.path().to_string_lossy())]).await
 }

@@ -1,0 +1,146 @@
+//! Follows a move that has begun, forces it when its time is over, and reports how the old owner ended.
+//!
+//! Invariant: the cluster finishes such a move by itself, so no error here says that nothing was applied.
+
+use std::time::Duration;
+
+use holdfast_client::{Error, Move, MoveStage};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::claim::granted_json;
+use crate::output::{Code, Failure, Outcome, Output, Progress};
+use crate::words::human;
+
+/// Pause between checks of whether the new owner has the change source.
+pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+/// The pause grows to this while an owner stops.
+const LOOK_AGAIN_MAX: Duration = Duration::from_millis(50);
+/// How long the last call may outlast the deadline.
+const LAST_CALL_MAX: Duration = Duration::from_secs(2);
+pub(super) const GOES_ON: &str =
+    "the move goes on; see who owns the source: holdfast changesource list";
+
+/// The names and the times of one move.
+#[derive(Clone, Copy)]
+pub(super) struct Mover<'a> {
+    pub(super) name: &'a str,
+    pub(super) master: &'a str,
+    /// How long the owner may take to stop.
+    pub(super) wait: Duration,
+    /// How much longer a silent owner keeps its claim, so that its lease can end first.
+    pub(super) extension: Duration,
+    /// When the command gives up, without the extension.
+    pub(super) deadline: Instant,
+    pub(super) output: Output,
+}
+
+/// What is known of the old owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldOwner {
+    NotAsked,
+    Asked,
+    /// It was asked, and has not released its claim within the wait.
+    Overdue,
+    /// It was asked, and then this command took its claim.
+    Overruled,
+}
+
+impl Mover<'_> {
+    /// Reports the move when it is done. Returns false if the change source did not go to the target.
+    pub(super) async fn follow(&self, begun: &Move) -> Outcome<bool> {
+        let (began, deadline) = (Instant::now(), self.deadline + self.extension);
+        let (last_call, mut old) = (deadline + LAST_CALL_MAX, OldOwner::NotAsked);
+        let progress =
+            Progress::start(self.output, format!("waiting for {} to take over", self.master));
+        let (fence, has_killed) = loop {
+            let stage = timeout_at(last_call, self.advance(begun, began, &mut old)).await;
+            let is_late = Instant::now() >= deadline;
+            match stage.map_err(|_| self.unknown("the cluster did not answer in time"))? {
+                Ok(MoveStage::Done { token, has_killed, .. }) => break (token, has_killed),
+                Ok(MoveStage::Missed) => return Ok(false),
+                Ok(MoveStage::Starting) if is_late => return Err(self.silent()),
+                Err(error) if is_late || matches!(error, Error::Refused { .. }) => {
+                    return Err(self.unknown(&error.to_string()));
+                }
+                Ok(MoveStage::Stopping | MoveStage::Starting) | Err(_) => {}
+            }
+            sleep((began.elapsed() / 10).clamp(LOOK_AGAIN_AFTER, LOOK_AGAIN_MAX)).await;
+        };
+        // An owner can stop before the first look. If the history does not tell, the warning is the safe answer.
+        if old == OldOwner::NotAsked
+            && matches!(timeout_at(last_call, begun.was_immediate()).await, Ok(Ok(false)))
+        {
+            old = OldOwner::Asked;
+        }
+        drop(progress);
+        self.say_moved(fence, old, has_killed);
+        Ok(true)
+    }
+
+    pub(super) fn say_moved(&self, fence: u64, old: OldOwner, has_killed: bool) {
+        self.output.answer(&format!("moved  fence {fence}"), || {
+            let mut json = granted_json("moved", self.name, self.master, fence);
+            json["forced"] = matches!(old, OldOwner::NotAsked | OldOwner::Overruled).into();
+            json["killed"] = has_killed.into();
+            json
+        });
+        let (wait, waited) = (human(self.wait), human(self.wait + self.extension));
+        self.output.note(&match old {
+            _ if has_killed => format!(
+                "the old owner's command did not stop in time, and was killed; give it more than {wait} with --wait"
+            ),
+            OldOwner::Overruled => format!(
+                "the move was forced, because the old owner did not answer within {waited}; its command may run until its lease ends"
+            ),
+            OldOwner::NotAsked => {
+                "warning: the move was forced without asking the old owner, which may work on until it notices".to_owned()
+            }
+            OldOwner::Asked | OldOwner::Overdue => return,
+        });
+    }
+
+    pub(super) fn unknown(&self, cause: &str) -> Failure {
+        let what = format!(
+            "the move of {} to {} has begun, and its outcome is unknown",
+            self.name, self.master
+        );
+        Failure::new(Code::OutcomeUnknown, what).cause(cause).help(GOES_ON)
+    }
+
+    /// Reads the stage of the move, and ends the old claim if its time is over.
+    async fn advance(
+        &self,
+        begun: &Move,
+        began: Instant,
+        old: &mut OldOwner,
+    ) -> Result<MoveStage, Error> {
+        let stage = begun.stage().await?;
+        if stage != MoveStage::Stopping {
+            return Ok(stage);
+        }
+        let waited = began.elapsed();
+        if waited < self.wait {
+            *old = OldOwner::Asked;
+        } else if waited >= self.wait + self.extension {
+            // A call that fails may still have taken the claim.
+            *old = OldOwner::Overruled;
+            if !begun.force().await? {
+                *old = OldOwner::Overdue;
+            }
+        } else if std::mem::replace(old, OldOwner::Overdue) != OldOwner::Overdue {
+            self.output.note(&format!(
+                "the owner does not answer, and its command may still run; waiting up to {} for its lease to end. \
+                 To move at once, use --wait 0",
+                human(self.extension)
+            ));
+        }
+        Ok(stage)
+    }
+
+    fn silent(&self) -> Failure {
+        let Mover { name, master, .. } = self;
+        Failure::new(Code::Claimed, format!("{name} went to {master}, which has not taken over"))
+            .cause("it has died, or cannot reach the cluster")
+            .help("the next master takes over when that lease ends, or after another move")
+    }
+}
