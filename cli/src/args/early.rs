@@ -6,7 +6,9 @@
 
 use std::ffi::{OsStr, OsString};
 
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use serde::de::IgnoredAny;
 
 use super::{Args, groups};
 
@@ -42,7 +44,34 @@ fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
         };
         command = command.mut_subcommand("lock", |lock| lock.mut_subcommands(unspeakable));
     }
-    command.try_get_matches_from(words)
+    if !words.iter().any(|word| is_negative_number(word)) {
+        return command.try_get_matches_from(words);
+    }
+    // Clap takes a number with a signed exponent, such as -1e-05, for flags.
+    command.clone().try_get_matches_from(&words).or_else(|error| {
+        match error.kind() == ErrorKind::UnknownArgument && is_about_digit(&error) {
+            true => with_hyphen_values(command).try_get_matches_from(&words),
+            false => Err(error),
+        }
+    })
+}
+
+fn is_negative_number(word: &OsStr) -> bool {
+    let text = word.as_encoded_bytes();
+    text.starts_with(b"-") && serde_json::from_slice::<IgnoredAny>(text).is_ok()
+}
+
+fn is_about_digit(error: &clap::Error) -> bool {
+    error
+        .get(ContextKind::InvalidArg)
+        .is_some_and(|flag| is_negative_number(flag.to_string().as_ref()))
+}
+
+/// Lets values begin with a hyphen. As a default, this would store a mistyped flag.
+fn with_hyphen_values(command: Command) -> Command {
+    command
+        .mut_args(|arg| if arg.get_id() == "value" { arg.allow_hyphen_values(true) } else { arg })
+        .mut_subcommands(with_hyphen_values)
 }
 
 /// Reorders the words so that the command precedes its options: `--name x state` becomes `state --name x`.

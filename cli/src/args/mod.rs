@@ -25,6 +25,7 @@ use crate::output::codes::EXIT_TABLE;
 use crate::playground::local::{self, down, failover, logs, masters, network, up};
 use crate::playground::{bench, demo};
 use crate::serve;
+use crate::words::COMMON;
 
 pub(crate) use early::parse;
 
@@ -38,6 +39,7 @@ const WIDTH_MAX: usize = 100;
 pub(crate) struct Args {
     /// Output format.
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "text")]
+    #[arg(help_heading = COMMON)]
     pub(crate) output: Format,
     #[command(subcommand)]
     pub(crate) command: Command,

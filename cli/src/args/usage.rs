@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::Command;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::early;
 use crate::output::{Code, Exit, Failure, Output, print_styled};
@@ -29,9 +30,21 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     let first = paragraphs.next().unwrap_or_default();
     let what = first.strip_prefix("error: ").unwrap_or(first);
     let what = what.split_whitespace().collect::<Vec<_>>().join(" ");
-    let top_level = top_level_tip(error);
-    let tips = text.lines().filter_map(|line| line.trim().strip_prefix("tip: "));
-    let tips: Vec<&str> = top_level.as_deref().into_iter().chain(tips).collect();
+    let mut root = early::command();
+    root.build();
+    let wrong = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let unknown = (error.kind() == ErrorKind::InvalidSubcommand)
+        .then(|| wrong(ContextKind::InvalidSubcommand));
+    let (command, topic) = intended(&root, words, unknown.as_deref());
+    let tips: Vec<String> = if let Some(word) = &unknown {
+        elsewhere(&root, command, word).or_else(|| similar(command, error)).into_iter().collect()
+    } else if let flag @ ("--json" | "--jsonl") = wrong(ContextKind::InvalidArg).as_str() {
+        vec![format!("did you mean: -o {}", &flag[2..])]
+    } else {
+        text.lines()
+            .filter_map(|line| Some(line.trim().strip_prefix("tip: ")?.to_owned()))
+            .collect()
+    };
     let mut failure = Failure::new(Code::Usage, what);
     if !tips.is_empty() {
         failure.cause = Some(tips.join("; "));
@@ -40,29 +53,63 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
         failure.cause =
             Some("a value of other bytes goes through stdin: write - for it".to_owned());
     }
-    failure.help(usage(words))
+    failure.help(usage(command, &topic))
 }
 
-/// Suggests the top-level command that was given as a subcommand, as in `holdfast local up`.
-fn top_level_tip(error: &clap::Error) -> Option<String> {
-    let is_unknown = error.kind() == ErrorKind::InvalidSubcommand;
-    let word = error.get(ContextKind::InvalidSubcommand).filter(|_| is_unknown)?.to_string();
-    let is_listed = !early::command().find_subcommand(&word)?.is_hide_set();
-    is_listed.then(|| format!("a top-level command has this name: holdfast {word}"))
+/// Finds a command that was given at the wrong level, as in `holdfast local up` and `holdfast kill`.
+fn elsewhere(root: &Command, command: &Command, word: &str) -> Option<String> {
+    if !std::ptr::eq(root, command) {
+        return offers(root, word)
+            .then(|| format!("a top-level command has this name: holdfast {word}"));
+    }
+    let others: &[&str] = match word {
+        "node" | "nodes" => &["members", "ps"],
+        "start" => &["up"],
+        "stop" => &["down"],
+        _ => &[],
+    };
+    let nouns = root.get_subcommands().filter(|noun| offers(noun, word));
+    let verbs = nouns.map(|noun| format!("{} {word}", noun.get_name()));
+    let meant = Vec::from_iter(others.iter().map(ToString::to_string).chain(verbs));
+    (!meant.is_empty()).then(|| format!("did you mean: holdfast {}", meant.join(", or holdfast ")))
 }
 
-/// Returns the usage line of the intended command, and says where to find the full help.
-fn usage(words: Vec<OsString>) -> String {
-    let mut root = early::command();
-    root.build();
-    let mut command = &root;
+/// Clap's best suggestion that is not a hidden command.
+fn similar(command: &Command, error: &clap::Error) -> Option<String> {
+    let ContextValue::Strings(names) = error.get(ContextKind::SuggestedSubcommand)? else {
+        return None;
+    };
+    let name = names.iter().rfind(|name| offers(command, name))?;
+    Some(format!("a similar subcommand exists: '{name}'"))
+}
+
+fn offers(command: &Command, word: &str) -> bool {
+    command.find_subcommand(word).is_some_and(|found| !found.is_hide_set())
+}
+
+/// Returns the command that the words name before their first unknown one, and the command that prints its help.
+fn intended<'a>(
+    root: &'a Command,
+    words: Vec<OsString>,
+    unknown: Option<&str>,
+) -> (&'a Command, String) {
+    let mut command = root;
     let mut topic = "holdfast help".to_owned();
-    for word in early::in_order(words).iter().skip(1) {
+    for word in early::in_order(words)
+        .iter()
+        .skip(1)
+        .take_while(|word| unknown.is_none_or(|it| *word != it))
+    {
         if let Some(found) = command.find_subcommand(word) {
             topic = format!("{topic} {}", found.get_name());
             command = found;
         }
     }
+    (command, topic)
+}
+
+/// Returns the usage line of a command, and says where to find the full help.
+fn usage(command: &Command, topic: &str) -> String {
     let usage = command.clone().render_usage().to_string();
     let usage = usage.split_whitespace().skip(1).collect::<Vec<_>>().join(" ");
     // A command may have several usage lines. Join them with "or".

@@ -14,7 +14,7 @@ use super::changesource::waiters::Waiters;
 use super::remove;
 use crate::cluster::plugin::{self, MasterReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
-use crate::output::{Code, Exit, Failure, Outcome, Output, Table, one_line, or_dash};
+use crate::output::{Code, Exit, Failure, Outcome, Output, Table, one_line, or_dash, shell};
 use crate::words::{clock_time, counted, human, millis};
 
 /// How long the table lists an inactive master. A master in a container leaves a name behind at each start.
@@ -221,7 +221,8 @@ async fn forget(connection: &Connection, name: Option<&str>, output: Output) -> 
     }
     let mut forgotten = Vec::new();
     for master in masters.iter().filter(|master| master.lease.is_none()) {
-        if delete_records(connection, &master.name).await? {
+        let deleted = delete_records(connection, &master.name).await;
+        if deleted.map_err(|it| it.and_help("some records may be gone; run this command again"))? {
             forgotten.push(master.name.as_str());
         }
     }
@@ -239,9 +240,18 @@ async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<
     let (id, removal) = (find(connection, name).await?.id, connection.client.removal());
     remove::call(connection, removal.remove_master(id)).await?;
     let state = connection.client.state();
-    if let Some(records) = connection.call(state.find_object_id(name, MASTER_CLASS)).await? {
-        connection.call(removal.force_remove_object(records)).await?;
-    }
+    let records = async {
+        match state.find_object_id(name, MASTER_CLASS).await? {
+            Some(records) => removal.force_remove_object(records).await,
+            None => Ok(()),
+        }
+    };
+    connection.call(records).await.map_err(|failure| {
+        let finish =
+            shell::command("state drop", &[&format!("{MASTER_CLASS}/{name}")], &["--force"]);
+        failure
+            .help(format!("{name} was removed; if it was a Buildbot master, finish with {finish}"))
+    })?;
     remove::done(connection, output, ("holdfast.master.remove/v1", "master"), name, id);
     Ok(())
 }

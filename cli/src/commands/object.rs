@@ -179,8 +179,11 @@ impl Objects {
     }
 
     async fn remove(&self, ids: &[Id]) -> Outcome<Exit> {
-        for id in ids {
-            self.call("removing", self.store.remove(*id)).await?;
+        for (done, id) in ids.iter().enumerate() {
+            self.call("removing", self.store.remove(*id)).await.map_err(|failure| match done {
+                0 => failure,
+                _ => failure.and_help(format!("the objects named before {id} were removed")),
+            })?;
         }
         self.output.answer("removed", || {
             let ids: Vec<String> = ids.iter().map(Id::to_string).collect();

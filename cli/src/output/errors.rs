@@ -96,11 +96,17 @@ impl Failure {
 
     /// Builds the error for a failed operation on a local file or directory. `verb` is the operation, e.g. "create".
     pub(crate) fn file(verb: &str, path: &Path, error: &io::Error) -> Self {
-        use io::ErrorKind::{BrokenPipe, QuotaExceeded, StorageFull};
+        use io::ErrorKind::{
+            BrokenPipe, IsADirectory, NotADirectory, NotFound, QuotaExceeded, StorageFull,
+        };
         let help = if error.kind() == BrokenPipe {
             "the program that read it has ended, and what it got is incomplete"
         } else if [StorageFull, QuotaExceeded].contains(&error.kind()) {
             "free space on that disk, or choose another one"
+        } else if [NotFound, NotADirectory].contains(&error.kind()) {
+            "check the path: a file or directory in it does not exist"
+        } else if error.kind() == IsADirectory {
+            "name a file instead of a directory"
         } else {
             "make that place readable and writable for this user, or choose another one"
         };

@@ -12,3 +12,6 @@ pub(crate) use holdfast_node::words::{
 pub(crate) use names::{NodeRef, ObjectName};
 pub(crate) use nearest::nearest;
 pub(crate) use units::{clock_time, measured, parse_duration, parse_size};
+
+/// The heading in `--help` of the flags that many commands share.
+pub(crate) const COMMON: &str = "Common options";

@@ -47,7 +47,7 @@ class Help:
         """The description of each argument and option."""
         found: dict[str, str] = {}
         for heading, text in self.sections.items():
-            if heading == "Arguments" or heading.startswith("Options"):
+            if heading == "Arguments" or "options" in heading.lower():
                 parts = re.split(r"^ {2,6}(\S.*)\n", text, flags=re.MULTILINE)
                 found.update(zip(parts[1::2], parts[2::2]))
         return found
@@ -83,7 +83,7 @@ def _command(binary: str, command: list[str], common: dict[str, str]) -> Iterato
         }
     )
     for heading, text in own.sections.items():
-        if heading not in ("Arguments", "Commands") and not heading.startswith("Options"):
+        if heading not in ("Arguments", "Commands") and "options" not in heading.lower():
             yield f".PP\n{_escape(heading)}:\n.RS\n{_verbatim(text)}\n.RE"
     for name in own.commands():
         yield from _command(binary, [*command, name], common)

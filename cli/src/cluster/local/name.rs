@@ -5,11 +5,14 @@ use std::str::FromStr;
 
 use clap::Args;
 
+use crate::words::COMMON;
+
 /// Selects a local cluster.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LocalNameArgs {
     /// Name of the local cluster
     #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
+    #[arg(help_heading = COMMON)]
     #[arg(env = "HOLDFAST_NAME", default_value = "default")]
     pub(crate) name: LocalName,
 }

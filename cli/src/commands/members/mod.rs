@@ -209,12 +209,14 @@ async fn remove(connection: &Connection, node: NodeRef, output: Output) -> Outco
             node_name(id)
         ));
     }
-    connection.call(connection.client.cluster().remove(id)).await?;
-    Ok(Removed {
-        name: node_name(id),
-        endpoint: member.client_endpoint.clone(),
-        voters_left: members.members.iter().filter(|m| m.voter && m.node_id != id).count(),
-    })
+    let voters_left = members.members.iter().filter(|m| m.voter && m.node_id != id).count();
+    connection.call(connection.client.cluster().remove(id)).await.map_err(|failure| {
+        match failure.code == Code::QuorumAtRisk && voters_left == 0 {
+            true => failure.help("join another node first; to end the cluster, stop this node"),
+            false => failure,
+        }
+    })?;
+    Ok(Removed { name: node_name(id), endpoint: member.client_endpoint.clone(), voters_left })
 }
 
 /// Whether an upgrade is under way, and node `id` may be the only member that keeps the feature level down.
@@ -229,7 +231,12 @@ fn is_last_old(seen: &Assessment, id: u64) -> bool {
 /// Stops a removed node of a local cluster; returns where its data is kept.
 async fn retire(args: &MembersArgs, removed: &Removed) -> Outcome<Option<PathBuf>> {
     match endpoints::local(&args.call.cluster)? {
-        Some((places, _)) => nodes::retire(&places, &removed.endpoint).await,
+        Some((places, _)) => nodes::retire(&places, &removed.endpoint).await.map_err(|failure| {
+            failure.and_help(format!(
+                "{} was removed from the members, but may still run",
+                removed.name
+            ))
+        }),
         None => Ok(None),
     }
 }
@@ -257,7 +264,11 @@ async fn replace(
     retire(args, &removed).await?;
     let line = match endpoints::local(&args.call.cluster)? {
         Some((places, _)) => format!("holdfast local join{}", places.name_flag()),
-        None => invite::command(connection, invite::TTL_MAX).await?.0 + &address_flags(dead),
+        None => {
+            let finish = format!("{name} was removed; finish with holdfast members invite");
+            let invited = invite::command(connection, invite::TTL_MAX).await;
+            invited.map_err(|failure| failure.help(finish))?.0 + &address_flags(dead)
+        }
     };
     let text = format!(
         "removed {name}; on a machine with its address and an empty data directory, run:\n\n  {line}"

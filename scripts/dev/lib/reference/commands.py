@@ -25,7 +25,8 @@ def page(binary: str) -> Iterator[str]:
     """The blocks of the page."""
     root = _help(binary, [])
     # The group "state" has no options of its own.
-    common = _options(_help(binary, ["state"])["Options"])
+    state = _help(binary, ["state"])
+    common = _options(state[COMMON]) + _options(state["Options"])
     groups = {title: _commands(root, title) for title in root if title.startswith("Commands")}
     yield from ("# Command reference", INTRODUCTION)
     for title, names in groups.items():
