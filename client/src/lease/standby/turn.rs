@@ -150,6 +150,8 @@ impl Drop for Running {
 impl Clock {
     async fn keep_time(self: Arc<Self>, owned: Arc<Owned>) {
         let mut moves = owned.moves.deadlines();
+        // A broken connection shortens a lease with a grace period, but leaves it more than twice the notice.
+        let wait_max = if owned.lease.held.grace.is_zero() { Duration::MAX } else { self.notice };
         let deadline = loop {
             let now = BootTime::now();
             let wait = match self.read() {
@@ -158,8 +160,7 @@ impl Clock {
                 None => owned.lease.lost_at().since(now).saturating_sub(self.notice),
             };
             tokio::select! {
-                // A broken connection can shorten the lease meanwhile, but leaves it more than twice the notice.
-                () = sleep(wait.min(self.notice)) => {}
+                () = sleep(wait.min(wait_max)) => {}
                 // The channel cannot close, because `owned` has the sender.
                 _ = moves.changed() => {}
                 _ = owned.claim.lost() => {}

@@ -148,7 +148,7 @@ async fn owner_that_is_cut_off_stops_before_the_next_starts() -> anyhow::Result<
         ensure!(ending.is_closed() && turn.is_stopping());
         site.proxy.heal().await?;
         claim.release().await?;
-        let _turn = master.turn().await?;
+        master.turn().await?.1.send(Ok(0)).ok();
         site.cluster.finish().await
     };
     tokio::try_join!(cut_off(short, Duration::ZERO), cut_off(short * 5, short)).map(drop)
@@ -270,5 +270,6 @@ async fn refused_credential_is_an_error() -> anyhow::Result<()> {
     let foreign = Cluster::start_secured(1).await?;
     let client = Client::connect_with(ClientConfig::new(cluster.endpoints()), foreign.credential());
     assert_eq!(Master::start(client.standby("source", "a")).refusal().await?, "UNTRUSTED");
+    foreign.finish().await?;
     cluster.finish().await
 }
