@@ -30,6 +30,7 @@ from holdfast.errors import (
     OutcomeUnknown,
     Refused,
     SessionExpired,
+    SourceRemoved,
     StaleFence,
     Unavailable,
 )
@@ -61,6 +62,7 @@ __all__ = [
     "OutcomeUnknown",
     "Refused",
     "SessionExpired",
+    "SourceRemoved",
     "StaleFence",
     "Unavailable",
 ]

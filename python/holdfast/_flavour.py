@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
 from holdfast import _named_lock, _turn, follow, held_claim, lease, locks, watch
 from holdfast._blocks import Blocks, OwningBlocks
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.credential import hide_tokens, namespace_of, path_of
 from holdfast._engine.engine import Engine
@@ -303,7 +303,11 @@ class TurnFacade(Facade[_turn.Turn]):
 
 
 class WatchFacade(Facade[watch.Watch]):
-    """The non-blocking methods of a watch."""
+    """The non-blocking methods of a watch. The garbage collector closes it."""
+
+    def __init__(self, core: watch.Watch) -> None:
+        super().__init__(core)
+        loop.here().call_when_freed(self, core.close)
 
     @property
     def revision(self) -> int:
@@ -319,7 +323,11 @@ class WatchFacade(Facade[watch.Watch]):
 
 
 class FollowerFacade(Facade[follow.Follower]):
-    """The non-blocking methods of a follower."""
+    """The non-blocking methods of a follower. The garbage collector closes it."""
+
+    def __init__(self, core: follow.Follower) -> None:
+        super().__init__(core)
+        loop.here().call_when_freed(self, core.close)
 
     def close(self) -> None:
         """Stops following. A pending call for the next batch raises ``CancelledError``."""

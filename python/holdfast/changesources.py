@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Union
 
 from holdfast import _ledger
 from holdfast._engine import arguments
+from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
 from holdfast.masters import malformed
@@ -111,9 +112,10 @@ class ChangeSources:
             StaleFence: the change source does not exist.
         """
         name, token = _name_and_token(text)
-        for source in await self.list_changesources():
-            if source.name == name:
-                return Fence(source.id, token)
+        ids = {source.name: source.id for source in await self.list_changesources()}
+        # A name may itself begin with a blank.
+        if found := ids.get(text.rpartition(":")[0], ids.get(name)):
+            return Fence(found, token)
         raise StaleFence("STALE_FENCE", f"change source {name} does not exist")
 
     async def set_master(self, changesource_id: int, master_id: int | None) -> int:
@@ -272,7 +274,7 @@ def _change_source(source: changesources_pb2.ChangeSource) -> ChangeSource:
 
 def _name_and_token(text: str) -> tuple[str, int]:
     arguments.check("text", text, "str")
-    name, _, token = text.rpartition(":")
+    name, _, token = trimmed(text).rpartition(":")
     if not (name and token.isascii() and token.isdigit() and int(token) < 2**64):
-        raise ValueError(f"{text!r} is not a fence; write one as git-main:12")
+        raise ValueError(f"{text!r} is malformed; write a fence as git-main:12")
     return name, int(token)

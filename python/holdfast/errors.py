@@ -44,6 +44,7 @@ __all__ = [
     "OutcomeUnknown",
     "Refused",
     "SessionExpired",
+    "SourceRemoved",
     "StaleFence",
     "Unavailable",
 ]
@@ -249,6 +250,10 @@ class LimitReached(Refused):
 
 class StaleFence(Refused):
     """The claim or the lock in the fence of the write has ended."""
+
+
+class SourceRemoved(StaleFence, NotFound):
+    """The change source in the fence of the write does not exist, so its claim has ended."""
 
 
 class CreationLost(Refused):

@@ -24,7 +24,8 @@ from typing import TYPE_CHECKING, Union
 from holdfast._engine import arguments, boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
-from holdfast._wire import calls, state_pb2
+from holdfast._wire import calls, locks_pb2, state_pb2
+from holdfast.changesources import AnyFence, ChangeSources, LockFence
 from holdfast.errors import (
     Compacted,
     CreationLost,
@@ -33,6 +34,8 @@ from holdfast.errors import (
     NotApplied,
     OtherCluster,
     OutcomeUnknown,
+    SourceRemoved,
+    StaleFence,
     Unavailable,
 )
 from holdfast.watch import CreatorChanged, StateFilter, StatePut, Watch
@@ -149,6 +152,15 @@ class Tenure:
         self._life = life
         self.creator = Creator(token, life)
         self._renewals = task.spawn(self._renew(began))
+
+    async def check(self, fence: AnyFence) -> None:
+        """Raises the error that the write would get, so that a stale caller runs no callback."""
+        try:
+            await _check_fence(self._key.context, fence)
+        except Unavailable as error:
+            raise NotApplied(error.summary, error.attempts, error.header) from error
+        if not self.creator.is_live:
+            raise CreationLost("CREATION_LOST", "the right to create ended before it was used")
 
     def end(self) -> None:
         """Stops renewing, without notifying the cluster."""
@@ -293,6 +305,28 @@ class _Caller:
                 and (event.token is None or event.token >= token)
             ):
                 return None
+
+
+async def _check_fence(context: Context, fence: AnyFence) -> None:
+    token = fence.token
+    if isinstance(fence, LockFence):
+        request = locks_pb2.GetLockRequest(namespace=context.namespace, name=fence.lock)
+        lock = (await context.read(calls.GET_LOCK, request)).lock
+        if all(holder.token != token for holder in lock.holders):
+            message = f"token {token} no longer holds lock {fence.lock}; acquire it again"
+            raise StaleFence("LOCK_LOST", message, {"lock": fence.lock, "token": str(token)})
+        return
+    number = fence.changesource_id
+    source = await ChangeSources(context).get(number)
+    if source is not None and source.claimant is not None and source.claimant.token == token:
+        return
+    context.engine.runtime.note_stale(number, token)
+    fields = {"changesource_id": str(number), "token": str(token)}
+    if source is None:
+        message = f"change source {number} does not exist"
+        raise SourceRemoved("UNKNOWN_CHANGE_SOURCE", message, fields)
+    message = f"token {token} no longer holds change source {number}; claim it again"
+    raise StaleFence("STALE_FENCE", message, fields)
 
 
 def _told(response: state_pb2.AskToCreateResponse | state_pb2.KeepCreatingResponse) -> _Told:

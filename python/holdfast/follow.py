@@ -7,6 +7,8 @@ Invariants:
 - Batches have rising revisions.
 - The pages of a list are read at different revisions. A value that is newer than the first page is
   left to the watch, so no cursor passes a write that an earlier page has missed.
+- A known key that such a list lacks may have been deleted after the first page. So the list is
+  withheld until the watch has passed the last page, and reports only the deletes that it has not.
 """
 
 from __future__ import annotations
@@ -20,8 +22,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from holdfast._engine import arguments, task
+from holdfast._engine.errand import Errand
+from holdfast._pasted import trimmed
 from holdfast._wire import calls, state_pb2
-from holdfast.errors import BadRequest, Compacted, OtherCluster, Unavailable
+from holdfast.errors import BadRequest, Compacted, OtherCluster, Refused, Unavailable
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
@@ -31,7 +35,7 @@ log = logging.getLogger("holdfast")
 
 _PAUSE = 0.2
 """Pause after a call that no node has answered, in seconds."""
-_CURSOR = re.compile(r"([^:]+):([^:]+:[^:]+):([0-9]{1,20})")
+_CURSOR = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([^:]+:[0-9]+):([0-9]{1,20})")
 """A cursor is CLUSTER:NAMESPACE:OBJECT:REVISION, in every client library."""
 
 
@@ -44,6 +48,9 @@ class Batch:
     """The values by key; None for a deleted key."""
     cursor: str
     """Store it after handling the batch, and pass it as ``after`` to resume."""
+    after_gap: bool = field(default=False, compare=False)
+    """Whether history was lost before this batch, which may have hidden deletes. A mirror then
+    lists the object, and drops the keys that the list lacks."""
 
 
 @dataclass
@@ -56,6 +63,15 @@ class _Scan:
     batches: dict[int, dict[str, bytes | None]] = field(default_factory=dict)
 
 
+@dataclass
+class _Missing:
+    """Known keys that a list lacks, and the revisions of its first and last page."""
+
+    keys: set[str]
+    first: int
+    last: int
+
+
 class Follower:
     """An object's present values in the order of their revisions, and then each change.
 
@@ -64,17 +80,23 @@ class Follower:
     and while it catches up from a list, all values that it has yet to deliver.
     """
 
-    def __init__(self, context: Context, object_id: int, after: str | None) -> None:
+    def __init__(
+        self, context: Context, object_id: int, after: str | None, *, empty_batches: bool = False
+    ) -> None:
         arguments.check("object_id", object_id, "int")
         arguments.check("after", after, "str | None")
         self._context = context
         self._object_id = object_id
         self._subject = f"{quote(context.namespace or 'default', safe='')}:{object_id}"
-        self._after = (after or "").strip()
+        self._after = trimmed(after or "")
+        self._wants_empty = empty_batches
         # Everything up to this revision is delivered or ready. None until the cursor is checked.
         self._position: int | None = None
         self._keys: set[str] = set()
-        self._ready: deque[Batch] = deque()
+        self._ready: deque[tuple[int, dict[str, bytes | None]]] = deque()
+        self._missing: _Missing | None = None  # while it is set, the ready batches are withheld
+        self._is_after_gap = False
+        self._reading: Errand[state_pb2.ListStateResponse] = Errand()
         self._scan = None if self._after else _Scan()
         self._watch: Watch | None = None
         self._is_closed = False
@@ -85,7 +107,7 @@ class Follower:
         Raises:
             OtherCluster: the cursor or this follower belongs to another cluster, as after a
                 restore. Start again without a cursor.
-            BadRequest: the cursor is not one of this object.
+            BadRequest: the cursor is malformed, or not one of this object.
             NotFound: the object does not exist, or was removed.
         """
         await self.arrived()
@@ -94,19 +116,25 @@ class Follower:
     @property
     def has_arrived(self) -> bool:
         """Whether there is a batch to :meth:`take`."""
-        return bool(self._ready)
+        return bool(self._ready) and self._missing is None
 
     async def arrived(self) -> None:
         """Waits until there is a batch to :meth:`take`; errors as :meth:`next`."""
         has_warned = False
-        while not self._ready:
+        while not self.has_arrived:
             if self._is_closed:
                 self.close()  # A watch may have opened since.
                 raise CancelledError
             try:
                 await self._step()
             except Compacted:
+                self._release()
                 self._watch, self._scan = None, _Scan()
+            except Refused:
+                # The refusal comes again after the withheld batches.
+                self._release()
+                if not self._ready:
+                    raise
             except Unavailable as error:
                 if not has_warned:
                     log.warning("cannot follow object %d; retrying: %s", self._object_id, error)
@@ -115,7 +143,11 @@ class Follower:
 
     def take(self) -> Batch:
         """Returns the next batch, which must already have arrived."""
-        return self._ready.popleft()
+        revision, values = self._ready.popleft()
+        after_gap, self._is_after_gap = self._is_after_gap, False
+        return Batch(
+            revision, values, f"{self._context.cluster}:{self._subject}:{revision}", after_gap
+        )
 
     def close(self) -> None:
         """Stops following. A pending call for the next batch raises ``CancelledError``."""
@@ -132,7 +164,7 @@ class Follower:
             await self._list(self._scan, self._position)
         elif self._watch is None:
             filters = [StateFilter(self._object_id)]
-            self._watch = await Watch.open(self._context, filters, self._position + 1)
+            self._watch = Watch(self._context, filters, self._position + 1)
         else:
             await self._receive(self._watch)
 
@@ -141,10 +173,12 @@ class Follower:
         if not self._after:
             return 0
         parts = _CURSOR.fullmatch(self._after)
-        if parts and parts[1] != cluster:
+        if not parts:
+            raise BadRequest("BAD_CURSOR", f"the cursor {self._after!r} is malformed")
+        if parts[1] != cluster:
             message = f"the cursor is of cluster {parts[1]}, not {cluster}; start again without it"
             raise OtherCluster("OTHER_CLUSTER", message, {"meant": parts[1], "present": cluster})
-        if not parts or parts[2] != self._subject or int(parts[3]) > newest:
+        if parts[2] != self._subject or int(parts[3]) > newest:
             raise BadRequest("BAD_CURSOR", f"{self._after!r} is not a cursor of this object")
         return int(parts[3])
 
@@ -155,7 +189,7 @@ class Follower:
             after_name=after,
             limit=limit,
         )
-        return await self._context.read(calls.LIST_STATE, request)
+        return await self._reading.run(lambda: self._context.read(calls.LIST_STATE, request))
 
     async def _list(self, scan: _Scan, position: int) -> None:
         """Reads one page. After the last one, makes the batches ready."""
@@ -168,31 +202,43 @@ class Follower:
                 scan.batches.setdefault(item.mod_revision, {})[name] = item.value
         if page.more:
             return
-        # Deletes go first, because a consumer that resumes halfway cannot find them again.
-        first = min(scan.batches, default=scan.revision)
-        scan.batches.setdefault(first, {}).update(dict.fromkeys(sorted(self._keys - scan.keys)))
-        for revision in sorted(scan.batches):
-            self._add(revision, scan.batches[revision])
+        self._missing = _Missing(self._keys - scan.keys, scan.revision, page.header.revision)
+        self._is_after_gap |= 0 < position < scan.revision
+        self._ready.extend(sorted(scan.batches.items()))
         self._position, self._keys, self._scan = scan.revision, scan.keys, None
+        if not self._missing.keys or page.header.revision == scan.revision:
+            self._release()
 
     async def _receive(self, watch: Watch) -> None:
         """Takes one response, which has only whole revisions."""
-        await watch.arrived()
+        await watch._receive()
         batches: dict[int, dict[str, bytes | None]] = {}
         while watch.has_arrived:
             change = watch.take()
-            event, values = change.event, batches.setdefault(change.revision, {})
+            event = change.event
             if isinstance(event, StatePut):
-                values[event.name] = event.value
+                batches.setdefault(change.revision, {})[event.name] = event.value
                 self._keys.add(event.name)
             elif isinstance(event, StateDeleted):
-                values[event.name] = None
+                batches.setdefault(change.revision, {})[event.name] = None
                 self._keys.discard(event.name)
-        for revision, values in batches.items():
-            self._add(revision, values)
+        self._ready.extend(batches.items())
         self._position = watch.revision
+        if self._missing and self._position >= self._missing.last:
+            self._release()
 
-    def _add(self, revision: int, values: dict[str, bytes | None]) -> None:
-        if values:
-            cursor = f"{self._context.cluster}:{self._subject}:{revision}"
-            self._ready.append(Batch(revision, values, cursor))
+    def _release(self) -> None:
+        """Completes a withheld list with the deletes of its gap."""
+        missing = self._missing
+        if missing is None:
+            return
+        for revision, values in self._ready:
+            if revision <= missing.last:
+                missing.keys.difference_update(values)
+        deletes: dict[str, bytes | None] = dict.fromkeys(sorted(missing.keys))
+        # Deletes go first, because a consumer that resumes halfway cannot find them again.
+        if self._ready and self._ready[0][0] <= missing.first:
+            self._ready[0][1].update(deletes)
+        elif deletes or (self._is_after_gap and self._wants_empty):
+            self._ready.appendleft((missing.first, deletes))
+        self._missing = None

@@ -149,14 +149,18 @@ class State:
         arguments.check("fence", fence, "AnyFence")
         return State(self._context, fence)
 
-    def follow(self, object_id: int, after: str | None = None) -> Follower:
+    def follow(
+        self, object_id: int, after: str | None = None, *, empty_batches: bool = False
+    ) -> Follower:
         """Returns a follower of an object's values, which connects when it is first read.
 
         Args:
             object_id: the id of the object.
             after: the cursor of the last batch that was handled. None or empty: from the start.
+            empty_batches: report a gap at once, even if its batch has no values. Otherwise
+                ``Batch.after_gap`` waits for the next change. A mirror needs this.
         """
-        return Follower(self._context, object_id, after)
+        return Follower(self._context, object_id, after, empty_batches=empty_batches)
 
     async def get_object_id(self, name: str, class_name: str) -> int:
         """Returns the id of an object; creates the object if it does not exist.
@@ -338,6 +342,7 @@ class State:
                 reached.
             CreationLost: the right was lost before any value was written.
             LimitReached: 1,000 callers are in the queue.
+            StaleFence: the fence of this view has ended. It is also checked before ``create`` runs.
         """
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)
@@ -345,6 +350,8 @@ class State:
         if isinstance(tenure, exclusive.Found):
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
         try:
+            if self._fence is not None:
+                await tenure.check(self._fence)
             made = await create(tenure.creator)
             created = await State(context, self._fence).create_under(
                 object_id, name, made, fence=None, token=tenure.creator.token

@@ -10,6 +10,7 @@ Invariants:
 - A node without enough history ends the watch only if no other answering node has that history. A
   node that cannot serve, such as one that is cut off, delays that end only briefly.
 - A cursor belongs to one cluster. If that cluster is replaced, the watch ends.
+- A cancelled call restarts neither the search for a node nor the count of a stream's silence.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from holdfast._engine import answer, arguments, clock, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.endpoint import ConnectError
+from holdfast._engine.errand import Errand
 from holdfast._engine.pool import ForeignClusterError
 from holdfast._engine.stream import Stream
 from holdfast._engine.task import wait
@@ -117,6 +119,8 @@ class Watch:
         self._through = self._cursor or 0
         self._stream: Stream[watch_pb2.WatchResponse] | None = None
         self._last: str | None = None  # the last stream's endpoint; others are tried first
+        self._connecting: Errand[None] = Errand()
+        self._waiting_since: float | None = None  # for the stream's next response
         self._is_closed = False
         self._pid = os.getpid()
 
@@ -170,23 +174,7 @@ class Watch:
     async def arrived(self) -> None:
         """Waits until there is a change to :meth:`take`; errors as :meth:`next`."""
         while not self._received:
-            if self._pid != os.getpid():
-                # The stream belongs to the parent, so this process opens its own.
-                self._pid, self._stream = os.getpid(), None
-            if self._stream is None:
-                await self._connect()
-                continue
-            silence = _SILENCE_SECONDS + self._progress - PROGRESS_SECONDS
-            try:
-                response = await wait(self._stream.receive(silence=silence))
-            except HoldfastError:
-                # The node is stopping, has dropped a slow reader, or is silent.
-                response = None
-            if response is None:
-                self._break_off()
-                self._context.engine.runtime.pool.refresh()
-            else:
-                self._take_in(response)
+            await self._receive()
 
     def close(self) -> None:
         """Ends the watch. Pending calls for the next change raise ``CancelledError``."""
@@ -201,6 +189,30 @@ class Watch:
         elif self._received[0].revision > change.revision:
             self._cursor = change.revision
         return change
+
+    async def _receive(self) -> None:
+        """Opens a stream, or else waits for one response, which may have no changes."""
+        if self._pid != os.getpid():
+            # The stream belongs to the parent, so this process opens its own.
+            self._pid, self._stream = os.getpid(), None
+        stream = self._stream
+        if stream is None:
+            self._waiting_since = None
+            await self._connecting.run(self._connect)
+            return
+        self._waiting_since = since = self._waiting_since or clock.monotonic()
+        until = since + _SILENCE_SECONDS + self._progress - PROGRESS_SECONDS
+        try:
+            response = await wait(stream.receive(silence=until - clock.monotonic()))
+        except HoldfastError:
+            # The node is stopping, has dropped a slow reader, or is silent.
+            response = None
+        self._waiting_since = None
+        if response is None:
+            self._break_off()
+            self._context.engine.runtime.pool.refresh()
+        else:
+            self._take_in(response)
 
     def _take_in(self, response: watch_pb2.WatchResponse) -> None:
         self._context.engine.runtime.pool.note_leader(response.header)
@@ -323,7 +335,7 @@ class Watch:
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:
             await runtime.pool.endpoint_check.check(clock.monotonic() - began)
-        except Refused:
+        except (CancelledError, Refused):
             stream.cancel()
             raise
         if cluster is None and header.cluster_id:

@@ -24,6 +24,7 @@ from holdfast.errors import (
     OtherCluster,
     Refused,
     SessionExpired,
+    SourceRemoved,
     StaleFence,
     Unavailable,
     other_cluster,
@@ -167,9 +168,27 @@ class Runtime:
             return self.learn(await attempts.run(self.pool, plan, deadline, nth))
         except StaleFence as error:
             if source := error.fields.get("changesource_id"):
-                for tell in list(self.on_stale_fence):
-                    tell(int(source), int(error.fields["token"]))
+                self.note_stale(int(source), int(error.fields["token"]))
             raise
+        except Refused as error:
+            fence = getattr(request, "fence", None)
+            if fence is None or not fence.changesource_id:
+                raise
+            if error.reason == "UNKNOWN_CHANGE_SOURCE":
+                self.note_stale(fence.changesource_id, fence.token)
+                raise SourceRemoved(
+                    error.reason, error.message, error.fields, error.header
+                ) from None
+            # Releases up to 0.8.0 say this, and nothing else tells their refusal from others.
+            if error.message.startswith("fence.lock is empty"):
+                message = "a node runs a release without commits under a claim; upgrade all nodes"
+                raise Refused("UPGRADE_PENDING", message, None, error.header) from None
+            raise
+
+    def note_stale(self, source: int, token: int) -> None:
+        """Tells the handles of a claim that its fence was refused."""
+        for tell in list(self.on_stale_fence):
+            tell(source, token)
 
     async def stream(
         self,

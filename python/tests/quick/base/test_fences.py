@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast import BadRequest, StaleFence, aio, twisted
+from holdfast import BadRequest, NotFound, Refused, StaleFence, aio, twisted
 from holdfast.changesources import LockFence
 from holdfast.client import State
 from holdfast.stm import Plan, Store
@@ -47,7 +47,7 @@ VARIABLES = {
 }
 EXEMPT = """get_object_id find_object_id get get_many list_objects list_objects_page list_state
     list_state_page follow export import_rows with_fence with_budget with_writes dump read snapshot
-    versions keys listing"""
+    versions keys listing object"""
 
 
 @pytest.mark.parametrize("kind", [State, aio.State, twisted.State, Store])
@@ -110,8 +110,55 @@ def test_a_view_never_drops_its_fence(client, object_id, fences):
 
 def test_parsing_guesses_nothing(client):
     for text in ["", "12", ":12", "a:", "a:-1", f"a:{2**64}"]:
-        with pytest.raises(ValueError, match="not a fence"):
+        with pytest.raises(ValueError, match="malformed"):
             LockFence.parse(text)
     with pytest.raises(StaleFence):
         client.changesources.parse_fence("unknown:1")
     assert client.changesources.list_changesources() == []
+
+
+def test_parsing_ignores_what_editors_add(client):
+    assert LockFence.parse("\ufeff a b:12 \r\n") == LockFence("a b", 12)
+    for name, text in [("a", "\ufeff a:12\r\n"), (" a", " a:12")]:
+        source = client.changesources.find_id(name)
+        assert client.changesources.parse_fence(text).changesource_id == source
+
+
+def test_a_stale_creator_runs_nothing_but_gets_a_present_value(client, object_id, fences):
+    stale, live = map(client.state.with_fence, fences)
+    with pytest.raises(StaleFence):
+        stale.create_exclusive(object_id, "key", lambda _: 1 / 0, ttl=60)
+    assert live.create_exclusive(object_id, "key", lambda _: b"1", ttl=60, wait=0).created
+    assert stale.create_exclusive(object_id, "key", lambda _: 1 / 0).value == b"1"
+
+
+def test_the_fence_of_a_removed_source_is_stale(client, object_id):
+    source = client.changesources.find_id("git")
+    fence = client.changesources.parse_fence("git:1")
+    client.removal.remove_changesource(source)
+    views = [
+        (VALUES, client.state.with_fence(fence), object_id),
+        (VARIABLES, Store(client).with_fence(fence)),
+    ]
+    Store(client).transact(lambda it: it.put("key", 1))
+    for writes, *arguments in views:
+        for write in writes.values():
+            with pytest.raises(StaleFence) as raised:
+                write(*arguments, "key")
+            assert isinstance(raised.value, NotFound)
+            assert raised.value.reason == "UNKNOWN_CHANGE_SOURCE"
+
+
+def test_an_old_nodes_refusal_of_a_commit_under_a_claim_names_the_upgrade(client, monkeypatch):
+    client.changesources.find_id("git")
+    store = Store(client).with_fence(client.changesources.parse_fence("git:1"))
+    refusal = BadRequest("BAD_REQUEST", "fence.lock is empty; name a lock")
+
+    async def as_0_8_0(*_):
+        raise refusal
+
+    with monkeypatch.context() as patch:
+        patch.setattr("holdfast._engine.attempts.run", as_0_8_0)
+        with pytest.raises(Refused) as raised:
+            store.prepare(Plan().delete("key")).commit()
+    assert raised.value.reason == "UPGRADE_PENDING"

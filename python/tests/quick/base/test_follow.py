@@ -5,13 +5,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import gc
 from concurrent.futures import CancelledError
 
 import pytest
 
-from holdfast import BadRequest, NotFound, OtherCluster, aio, follow, state
+from holdfast import BadRequest, Compacted, NotFound, OtherCluster, aio, follow, state, watch
 from holdfast.transfer import ValueRow
-from tests.support.cluster import run_cluster
+from tests.support.cluster import run_cluster, wait_until
 from tests.support.scale import HANG
 from tests.support.threads import begin
 
@@ -62,7 +64,12 @@ def test_writes_between_two_pages_keep_their_order(client, object_id, monkeypatc
 def test_a_foreign_cursor_is_refused(client, object_id):
     client.state.set(object_id, "key", b"1")
     cursor = next(client.state.follow(object_id)).cursor
-    for bad in ["12", cursor + "000000", cursor.replace(":", ":x", 1)]:
+    client.state.set(object_id, "key", b"2")
+    assert next(client.state.follow(object_id, f"\ufeff {cursor} \r\n")).values == {"key": b"2"}
+    for damaged in ["12", cursor[1:], f'"{cursor}', f"\u200b{cursor}", f"{cursor}\n{cursor}"]:
+        with pytest.raises(BadRequest, match="malformed"):
+            next(client.state.follow(object_id, damaged))
+    for bad in [cursor + "000000", cursor.replace(":", ":x", 1)]:
         with pytest.raises(BadRequest):
             next(client.state.follow(object_id, bad))
     with pytest.raises(BadRequest):
@@ -89,3 +96,87 @@ def test_it_outlasts_lost_history_but_not_its_cluster():
         for old in (follower, client.state.follow(object_id, cursor)):
             with pytest.raises(OtherCluster):
                 next(old)
+
+
+@pytest.fixture
+def lose_history(monkeypatch):
+    """Returns a function that makes the next watch end as compacted."""
+    connect = watch.Watch._connect
+
+    async def refuse(_):
+        monkeypatch.setattr(watch.Watch, "_connect", connect)
+        raise Compacted("COMPACTED", "the history is gone")
+
+    return lambda: monkeypatch.setattr(watch.Watch, "_connect", refuse)
+
+
+def test_changes_between_two_pages_after_a_gap_come_once(
+    client, object_id, lose_history, monkeypatch
+):
+    client.state.import_rows([ValueRow(object_id, key, b"") for key in "abyz"])
+    follower, read = client.state.follow(object_id), follow.Follower._page
+    next(follower)
+    client.state.delete(object_id, "y")
+    lose_history()
+
+    async def one_key_a_page(follower, after, limit=1):
+        if after == "a":
+            await state.State(client.context).set(object_id, "z", b"1")
+            await state.State(client.context).delete(object_id, "z")
+            # The watch passes this revision without a change.
+            await state.State(client.context).get_object_id("b", "B")
+        return await read(follower, after, limit)
+
+    monkeypatch.setattr(follow.Follower, "_page", one_key_a_page)
+    assert values(follower, 3) == [{"y": None}, {"z": b"1"}, {"z": None}]
+
+
+@pytest.mark.parametrize("empty_batches", [False, True])
+def test_a_gap_of_only_deletes_is_reported_once(client, object_id, lose_history, empty_batches):
+    client.state.set(object_id, "gone", b"")
+    first = next(client.state.follow(object_id))
+    client.state.delete(object_id, "gone")
+    lose_history()
+    follower = client.state.follow(object_id, first.cursor, empty_batches=empty_batches)
+    reading = begin(lambda: [first, next(follower), next(follower)])
+    wait_until(lambda: (follower._core._position or 0) > first.revision, "it has listed")
+    for key in "ab":
+        client.state.set(object_id, key, b"")
+    batches = reading.result(HANG)
+    assert [batch.after_gap for batch in batches] == [False, True, False]
+    assert batches[1].values == ({} if empty_batches else {"a": b""})
+
+
+def test_a_collected_follower_or_watch_is_closed(client, object_id):
+    follower, changes = client.state.follow(object_id), client.watch()
+    for value in (b"1", b"2"):
+        client.state.set(object_id, "key", value)
+        next(follower)
+    streams = [it._stream._messages.stream for it in (follower._core._watch, changes._core)]
+    del follower, changes
+    gc.collect()
+    wait_until(lambda: all(stream.is_closed for stream in streams), "both streams are closed")
+
+
+async def impatiently(source):
+    """The next item, from calls that are each cancelled after a moment."""
+    while True:
+        with contextlib.suppress(asyncio.TimeoutError):
+            return await asyncio.wait_for(source.next(), 0.02)
+
+
+def test_cancelled_calls_get_on_however_slow_the_nodes(hidden_cluster, namespace, monkeypatch):
+    async def run():
+        async with aio.Client(hidden_cluster.text, namespace=namespace) as client:
+            object_id = await client.state.get_object_id("a", "A")
+            changes, follower = await client.watch(), client.state.follow(object_id)
+            # The connection stays sound, so only the stream's silence tells.
+            changes._core._stream._messages.stream.cancel()
+            monkeypatch.setattr(watch, "_SILENCE_SECONDS", 1.0)
+            await client.state.set(object_id, "key", b"1")
+            for proxy in hidden_cluster.proxies:
+                monkeypatch.setattr(proxy, "delay", 0.02)
+            assert (await impatiently(follower)).values == {"key": b"1"}
+            assert (await impatiently(changes)).event.name == "key"
+
+    asyncio.run(asyncio.wait_for(run(), HANG))
