@@ -272,7 +272,11 @@ class Reader:
             entries.put("paused", dict(sorted(self._paused.values())))
 
     def _read_needed(self, tables: Tables, buildids: set[int], bsids: set[int]) -> None:
-        """Each kind needs only the next. A buildset's inputs and a change are never read twice."""
+        """Each kind needs only the next.
+
+        Buildbot never edits a change or a buildset's inputs. But it collapses requests after it has
+        added their successor, whose blame list then grows.
+        """
 
         def read(
             kind: str,
@@ -288,12 +292,21 @@ class Reader:
 
         read("build", buildids, rows.builds, lambda _, build: [f"requests/{build['set']}"])
         read("requests", bsids, rows.requests, lambda bsid, _: [f"set/{bsid}"])
-        read("set", (), self._buildsets, lambda _, buildset: _keys("change", buildset["changes"]))
+        grown = rows.collapsed_into(tables, bsids)
+        read(
+            "set", grown, self._buildsets, lambda _, buildset: _keys("change", buildset["changes"])
+        )
         read("change", (), rows.changes, lambda *_: [])
 
     def _buildsets(self, tables: Tables, ids: list[int]) -> dict[int, Any]:
         known = {one: self._adopted[one] for one in ids if one in self._adopted}
-        return {**known, **rows.buildsets(tables, [one for one in ids if one not in known])}
+        found = rows.buildsets(tables, [one for one in ids if one not in known])
+        for bsid, new in found.items():
+            # The entry may name changes that only another database has, or that were pruned.
+            text = self.entries.texts.get(f"set/{bsid}")
+            if text and not set((old := json.loads(text))["changes"]) < set(new["changes"]):
+                known[bsid] = old
+        return {**found, **known}
 
     def _advice(self) -> str:
         weights: Counter[int] = Counter()
@@ -312,7 +325,8 @@ class Reader:
         if 2 * sum(weights.values()) < self.entries.size:
             advice = (
                 f"Most of it is the last builds of {len(self._builders):,} builders, and changes "
-                "that wait for schedulers. Delete former builders, or set changeHorizon"
+                "that wait for schedulers. Set changeHorizon, or remove former builders "
+                "as docs/buildbot/standby.md describes"
             )
         return (
             f"the checkpoint has {self.entries.size >> 20:,} MiB, and builds may stop at "

@@ -1,6 +1,6 @@
 """Turns Buildbot's rows into the entries of a checkpoint, many with one statement.
 
-Each public function returns entries by their ids, and leaves out those whose rows were deleted.
+Entries are returned by their ids, without those whose rows were deleted.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 BLAMED_MAX = 50
 BLAMED_BYTES_MAX = 256 << 10
 """The limits on the earlier changes that go with a source stamp, which only a blame list needs."""
+_NEAR_MAX = 1000
+"""How many source stamps of neighbouring buildsets a blame list depends on."""
 _RESULT = ("complete", "complete_at", "results")
 _REQUEST = ("id", "builderid", "priority", "waited_for", "submitted_at", *_RESULT)
 # A cross join fixes the order of the tables, so that SQLite never scans the history.
@@ -30,7 +32,7 @@ _BUILDS = """select b.id, r.buildsetid, (select name from workers where id = b.w
     from builds b cross join buildrequests r on r.id = b.buildrequestid where b.id in ({})"""
 _UNBUILT_PARENT = f"""case when c.parent_changeids and not exists (select 1 from (
         select * from buildset_sourcestamps where buildsetid < own.buildsetid
-        order by buildsetid desc limit 1000
+        order by buildsetid desc limit {_NEAR_MAX}
     ) recent cross join buildrequests r on r.buildsetid = recent.buildsetid
     where recent.sourcestampid = (
         select sourcestampid from changes where changeid = c.parent_changeids
@@ -42,6 +44,15 @@ _STAMPS = f"""select own.buildsetid, c.changeid, {_UNBUILT_PARENT}, patchid, s.{
         on c.changeid = (select max(changeid) from changes where sourcestampid = s.id)
     where own.buildsetid in ({{}})"""
 _EARLIER = f"select {_UNBUILT_PARENT} from (select ? buildsetid) own, changes c where changeid = ?"
+_SKIPPED = f"""select own.buildsetid, s.branch, s.codebase from buildset_sourcestamps own
+    cross join sourcestamps s on s.id = own.sourcestampid where own.buildsetid in ({{}})
+    and not exists (
+        select 1 from buildrequests where buildsetid = own.buildsetid and results != {SKIPPED})"""
+_LATER = f"""select later.buildsetid from (
+        select * from buildset_sourcestamps where buildsetid > ?
+        order by buildsetid limit {_NEAR_MAX}
+    ) later cross join sourcestamps s on s.id = later.sourcestampid
+    where s.branch is ? and s.codebase = ?"""
 
 
 def builds(tables: Tables, ids: Collection[int]) -> dict[int, Any]:
@@ -98,6 +109,11 @@ def changes(tables: Tables, ids: Collection[int]) -> dict[int, Any]:
         }
         for changeid, [row] in tables.rows("changes", "changeid", ids, "sourcestampid").items()
     }
+
+
+def collapsed_into(tables: Tables, bsids: Collection[int]) -> set[int]:
+    """Returns the buildsets that may have inherited changes from the skipped ones among these."""
+    return {one for row in tables.among(_SKIPPED, bsids) for (one,) in tables.run(_LATER, *row)}
 
 
 def _merged(tables: Tables, bsid: int, changeid: int | None) -> Iterator[int]:

@@ -78,7 +78,8 @@ class Reporter(ReporterBase):
 def builder(name="job", *steps, **options):
     """Without steps, it has one of its own name."""
     factory = BuildFactory(steps or [Step(name=name)])
-    return BuilderConfig(name, workername="w", factory=factory, collapseRequests=False, **options)
+    options.setdefault("collapseRequests", False)
+    return BuilderConfig(name, workername="w", factory=factory, **options)
 
 
 def scheduler(name="job", kind=AnyBranchScheduler, **options):

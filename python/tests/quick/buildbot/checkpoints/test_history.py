@@ -12,6 +12,7 @@ import pytest
 from holdfast.buildbot.separate.checkpoints import records, tenure
 from holdfast.buildbot.separate.checkpoints.journal import part
 from tests.support.buildbot.history import LONG_AGO, add_pushes
+from tests.support.checkout import ROOT
 
 from ..edges import Database
 from .parts import QUEUEING, builder, scheduler
@@ -26,9 +27,13 @@ def start(site, pushes, *more, **config):
         return site.start("a", old.sql, **config)
 
 
+def local_of(master):
+    return master.master.service_manager.namedServices["Holdfast"].layout._duties._database
+
+
 def steps_of_a_build(master):
     """Counts SQLite's steps in the plug-in's own transactions."""
-    local = master.master.service_manager.namedServices["Holdfast"].layout._duties._database
+    local = local_of(master)
     steps, run = [], local.run
 
     def counted(tables, work, *args):
@@ -88,6 +93,41 @@ def test_requests_that_another_program_has_ended_do_not_return(site, monkeypatch
     monkeypatch.setattr(tenure, "AUDIT_S", 5)
     site.wait(5) if how == "audit" else a.stop()
     assert a.replace().sql(OPEN) == [2000]
+
+
+def test_checkpoint_overrides_the_edits_of_a_stopped_master(site):
+    a = start(site, 1, ["former"], "removed")
+    a.stop()
+    (
+        a.sql("update buildrequests set complete = 1"),
+        a.sql("delete from builders where name = 'former'"),
+    )
+    again = a.restart()
+    assert again.sql(OPEN) == [1000]
+    assert "former" in again.sql("select name from builders")
+
+
+def test_builder_that_is_removed_as_the_guide_says_stays_away(site, monkeypatch):
+    monkeypatch.setattr(tenure, "AUDIT_S", 5)
+    guide = (ROOT / "docs/buildbot/standby.md").read_text()
+    statements = guide.partition("```sql")[2].partition("```")[0]
+    a = start(site, 2, ["kept", "former"], "waiting")
+    b = a.replace()
+    a = a.restart(preferred=False)
+    a.stop()
+    for master in (a, b):
+        master.database.executescript(statements + "pragma foreign_keys = off")
+    # A master has only one connection here, whose triggers would not see another program.
+    local_of(b).touches.clear()
+    site.wait(2 * tenure.AUDIT_S)
+    a = a.restart(preferred=False)
+    b.stop()
+    assert (a.role, a.sql(OPEN)) == ("active", [1000, 2000])
+    for master in (a, b.restart()):
+        assert master.sql("select name from builders order by 1") == ["job", "kept", "waiting"]
+        assert not master.sql("pragma foreign_key_check(builds)")
+    a.hook("r")
+    assert a.steps == ["job r"]
 
 
 def test_build_creates_no_trigger_for_tables_that_it_does_not_write(site):

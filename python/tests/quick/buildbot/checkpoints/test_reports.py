@@ -9,6 +9,7 @@ from buildbot.reporters.base import ReporterBase
 from buildbot.reporters.generators.buildset import BuildSetStatusGenerator
 from buildbot.reporters.message import MessageFormatter
 from buildbot.schedulers.basic import AnyBranchScheduler
+from twisted.internet import task
 
 from holdfast.buildbot.separate.checkpoints import role
 
@@ -103,6 +104,18 @@ def test_changes_that_a_timer_merges_are_blamed_together(site, waited_s):
     b.holds.add("job"), push(a, "ann", "bob"), site.wait(waited_s), a.kill(), site.wait(5)
     b.finish("job", FAILURE)
     assert b.reports == [["ann", "bob"]]
+
+
+def test_changes_that_a_slow_collapse_merges_are_blamed_together(site):
+    def slowly(master, *_):
+        return task.deferLater(master.reactor, 2, lambda: True)
+
+    a = site.start("a", builders=lambda: [builder(collapseRequests=slowly)], **QUEUEING)
+    for author in ("ann", "bob", "cy"):
+        a.hook(author, author=author, branch="main"), site.wait(5)
+    a.kill()
+    b = site.start("b", **mailing("passing"))
+    assert (b.steps, b.reports) == (["job cy"], [["ann", "bob", "cy"]])
 
 
 def test_restart_shortens_no_blame_list(site):

@@ -177,6 +177,15 @@ def test_merged_changes_stay_on_the_blame_list(a, monkeypatch, most, size, blame
     assert a.read()["set/3"]["changes"] == [4, 3, 2][:blamed]
 
 
+def test_collapse_takes_no_pruned_change_from_a_blame_list(a):
+    a.local.listen()
+    reader = reading.Reader(a.local.touches, {})
+    collapsed, _ = (a.buildset("x", stamp=a.change(one).sourcestampid) for one in "ab")
+    a.read(reader=reader), a.change("newer"), wait(a.db.changes.pruneChanges, 1)
+    wait(a.db.buildrequests.completeBuildRequests, collapsed, SKIPPED)
+    assert a.read(reader=reader)["set/2"]["changes"] == [2]
+
+
 def test_first_master_cancels_what_stock_would_never_finish(a):
     stuck, _, ended = (a.buildset("x") for _ in range(3))
     a.sql(f"insert into buildrequest_claims values ({stuck[0]}, 7, 1)")
