@@ -300,7 +300,7 @@ class _Attempts(Generic[R]):
         except CancelledError:
             raise
         except DecodeError as error:
-            log.exception("a response to %s is unreadable", self._plan.name)
+            log.exception("a copy of %s failed", self._plan.name)
             said = Answer(Fate.UNKNOWN, repr(error))
         except Exception as error:
             bug = error

@@ -145,6 +145,7 @@ class Stream:
         except Exception as bug:
             self.tell_end(Fault(repr(bug), bug=bug))
             self.cancel()
+            raise
 
 
 class _Sending:
@@ -444,6 +445,7 @@ class Connection:
             self._move(events)
         except Exception as bug:
             self._fail(repr(bug), bug)
+            raise
 
     def _move(self, events: int) -> None:
         if events & selectors.EVENT_WRITE:
