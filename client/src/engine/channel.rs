@@ -14,7 +14,8 @@ use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::Endpoint;
 
 use super::credential::Credential;
-use super::socket::{self, Moved};
+use super::socket;
+use super::traffic::{Observed, Traffic};
 
 /// Maximum response size in bytes. Large enough for the largest read: 256 values of 1 MiB, plus their names.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
@@ -43,7 +44,7 @@ pub(super) async fn open(
     target: Endpoint,
     credential: Option<Credential>,
     limit: Duration,
-    moved: Arc<Mutex<Moved>>,
+    traffic: Arc<Mutex<Traffic>>,
 ) -> io::Result<Channel> {
     let (host, port) = (target.uri().host().unwrap_or_default(), target.uri().port_u16());
     let address = format!("{host}:{}", port.unwrap_or_default());
@@ -51,17 +52,17 @@ pub(super) async fn open(
         let file = credential.reread()?;
         let trusted = tls::trusting(&file.ca)?;
         let stream = socket::open(&address, limit, |stream| tls::connect(stream, trusted)).await?;
-        let mut once = Some(TokioIo::new(socket::noting(Box::new(stream), moved)));
+        let mut once = Some(TokioIo::new(Observed::new(Box::new(stream), traffic)));
         let connector = tower::service_fn(move |_| {
             ready(once.take().ok_or_else(|| io::Error::other("the connection broke")))
         });
         (target.connect_with_connector(connector).await, Some(file.token.bearer()))
     } else {
         let connector = tower::service_fn(move |_| {
-            let (address, moved) = (address.clone(), moved.clone());
+            let (address, traffic) = (address.clone(), traffic.clone());
             async move {
                 let stream = socket::open(&address, limit, |stream| ready(Ok(stream))).await?;
-                io::Result::Ok(TokioIo::new(socket::noting(Box::new(stream), moved)))
+                io::Result::Ok(TokioIo::new(Observed::new(Box::new(stream), traffic)))
             }
         });
         (target.connect_with_connector(connector).await, None)

@@ -22,7 +22,7 @@ use super::channel::{self, Channel};
 use super::cluster_id::ClusterId;
 use super::credential::Credential;
 use super::pipeline::Pipeline;
-use super::socket::Moved;
+use super::traffic::Traffic;
 use crate::base::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
 /// How long an endpoint is avoided after its first failure. The time doubles with each further failure.
@@ -57,7 +57,7 @@ pub(crate) struct Endpoint {
     credential: Option<Credential>,
     /// The connection settings, or the reason why connecting is impossible.
     target: Result<tonic::transport::Endpoint, String>,
-    pub(super) moved: Arc<Mutex<Moved>>,
+    pub(super) traffic: Arc<Mutex<Traffic>>,
     // A std lock, held briefly and never across an await.
     state: Mutex<State>,
 }
@@ -105,7 +105,7 @@ impl Endpoint {
             is_learned,
             credential,
             connect_timeout: config.connect_timeout,
-            moved: Arc::default(),
+            traffic: Arc::default(),
             state: Mutex::default(),
         }
     }
@@ -175,11 +175,11 @@ impl Endpoint {
     }
 
     fn connect(&self, generation: u64) -> Connecting {
-        let (target, moved) = (self.target.clone(), self.moved.clone());
+        let (target, traffic) = (self.target.clone(), self.traffic.clone());
         let (credential, timeout) = (self.credential.clone(), self.connect_timeout);
         let connection = async move {
             let target = target.map_err(io::Error::other)?;
-            let channel = channel::open(target, credential, timeout, moved).await?;
+            let channel = channel::open(target, credential, timeout, traffic).await?;
             Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
         };
         // In a task, because a caller on another runtime would panic on the timer of a runtime that has ended.

@@ -5,8 +5,8 @@
 //! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - While a large request or answer moves, no attempt is added, because it would compete for the same link. A small
-//!   write, such as a renewal, never waits for that.
+//! - While an attempt's own transfer moves, or one that it waits behind (`traffic`), no attempt is added, because it
+//!   would compete for the same link. A small write, such as a renewal, never waits for that.
 //! - Otherwise `attempt_timeout` sets the latest time for each attempt. A non-default value ignores measured latency.
 //! - A low measured latency shortens only the delay before the second attempt, which is then called an *early* attempt.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::endpoint::Endpoint;
+use super::traffic::Transfer;
 use crate::base::{ATTEMPT_TIMEOUT, locked};
 
 /// Maximum number of concurrent attempts of one call. Enough to get around two hung nodes.
@@ -91,8 +92,14 @@ pub(crate) struct Hedge<'a> {
     wait: Duration,
     /// When the wait for the next attempt began.
     since: Instant,
-    /// The endpoint and send time of each attempt, oldest first.
-    in_flight: Vec<(Arc<Endpoint>, Instant)>,
+    /// Oldest first.
+    in_flight: Vec<InFlight>,
+}
+
+struct InFlight {
+    endpoint: Arc<Endpoint>,
+    sent: Instant,
+    request: Option<Arc<Mutex<Transfer>>>,
 }
 
 impl<'a> Hedge<'a> {
@@ -114,15 +121,22 @@ impl<'a> Hedge<'a> {
     }
 
     pub(crate) fn sent_to(&mut self, endpoint: &Arc<Endpoint>, now: Instant) {
-        self.in_flight.push((endpoint.clone(), now));
+        self.in_flight.push(InFlight { endpoint: endpoint.clone(), sent: now, request: None });
         self.since = now;
+    }
+
+    /// Makes the next attempt wait while the newest one's request of this size is leaving.
+    pub(crate) fn note_request(&mut self, bytes: usize) {
+        if let Some(newest) = self.in_flight.last_mut() {
+            newest.request = Some(locked(&newest.endpoint.traffic).queue(bytes));
+        }
     }
 
     /// Records that an attempt has finished. `term` is the Raft term in the node's reply, or `None` if no term arrived.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
-        let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
+        let found = self.in_flight.iter().position(|it| Arc::ptr_eq(&it.endpoint, endpoint));
         let position = found.expect("only an attempt that was sent lands");
-        let (_, sent) = self.in_flight.remove(position);
+        let sent = self.in_flight.remove(position).sent;
         if self.busy_until(&self.in_flight[position..]).is_some() {
             // A newer attempt has taken over, so this one needs no replacement.
             self.attempts = self.in_flight.len();
@@ -136,7 +150,8 @@ impl<'a> Hedge<'a> {
 
     /// When to call [`Hedge::wake`], or `None` if no further parallel attempt is due.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let (endpoint, sent) = self.in_flight.last().filter(|_| self.attempts < ATTEMPTS_MAX)?;
+        let InFlight { endpoint, sent, .. } =
+            self.in_flight.last().filter(|_| self.attempts < ATTEMPTS_MAX)?;
         let busy_until = self.busy_until(&self.in_flight).unwrap_or(*sent);
         let latest = self.since.max(busy_until) + self.wait;
         let may_be_early = self.attempts == 1 && self.attempt_timeout == ATTEMPT_TIMEOUT;
@@ -152,7 +167,7 @@ impl<'a> Hedge<'a> {
         if self.due().is_none_or(|due| now < due) {
             return;
         }
-        if let Some((silent, sent)) = self.in_flight.last() {
+        if let Some(InFlight { endpoint: silent, sent, .. }) = self.in_flight.last() {
             silent.note_silence(*sent..now, self.attempt_timeout);
         }
         self.attempts += 1;
@@ -160,17 +175,16 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// Until when transfers explain the silence of these attempts. The calls of one connection are not told apart.
-    fn busy_until(&self, attempts: &[(Arc<Endpoint>, Instant)]) -> Option<Instant> {
-        let of_attempt = |(endpoint, began): &(Arc<Endpoint>, Instant)| {
-            let moved = *locked(&endpoint.moved);
-            let until = match self.class {
-                Some(Class::Write) => None,
-                Some(Class::Read) => moved.received,
-                // The request gets as long again to leave the path's buffers, and to reach the other nodes.
-                None => moved.received.max(moved.sent.map(|at| at + at.duration_since(*began))),
-            };
-            until.filter(|until| until > began)
+    /// Until when transfers explain the silence of these attempts.
+    fn busy_until(&self, attempts: &[InFlight]) -> Option<Instant> {
+        if matches!(self.class, Some(Class::Write)) {
+            return None;
+        }
+        let of_attempt = |InFlight { endpoint, sent, request }: &InFlight| {
+            let moved_at = request.as_ref().and_then(|request| locked(request).moved_at);
+            // The request gets as long again to leave the path's buffers, and to reach the other nodes.
+            let sending = moved_at.map(|at| at + at.duration_since(*sent));
+            sending.max(locked(&endpoint.traffic).receiving_at).filter(|until| until > sent)
         };
         attempts.iter().filter_map(of_attempt).max()
     }
@@ -300,8 +314,11 @@ mod tests {
             let (mut hedge, node) =
                 (Hedge::new(&latencies, class, ms(1000), ms(30_000)), endpoint());
             hedge.sent_to(&node, now);
-            locked(&node.moved).sent = Some(now + ms(2000));
-            locked(&node.moved).received = Some(now + ms(3000));
+            if class.is_none() {
+                hedge.note_request(1 << 20);
+            }
+            locked(&node.traffic).note_sent(1 << 20, now + ms(2000));
+            locked(&node.traffic).receiving_at = Some(now + ms(3000));
             assert_eq!(hedge.due(), Some(now + ms(wait)));
         }
     }
@@ -314,7 +331,8 @@ mod tests {
         hedge.sent_to(&frozen, now);
         hedge.wake(now + ms(1000));
         hedge.sent_to(&sound, now + ms(1000));
-        locked(&sound.moved).sent = Some(now + ms(3000));
+        hedge.note_request(1 << 20);
+        locked(&sound.traffic).note_sent(1 << 20, now + ms(3000));
         hedge.land(&frozen, None, now + ms(3000));
         assert!(!hedge.may_send_another());
     }

@@ -1,43 +1,20 @@
-//! Opens TCP connections, and notes when they move large messages.
+//! Opens TCP connections.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use holdfast_proto::metered::{Direction, metered};
 use holdfast_proto::names;
-use holdfast_proto::tls::Transport;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
-
-use crate::base::locked;
+use tokio::time::timeout;
 
 /// How long one address of a name is tried alone (RFC 8305, section 5).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
-/// The smallest read or write that counts as part of a transfer: more than a ping, and less than a full packet.
-const TRANSFER_BYTES_MIN: usize = 1024;
 /// How much the kernel queues beyond the bytes in flight. By default a ping would wait behind megabytes.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
-
-/// When a transfer last moved, in each direction.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Moved {
-    pub(super) sent: Option<Instant>,
-    pub(super) received: Option<Instant>,
-}
-
-/// Makes a connection note when it has moved.
-pub(super) fn noting(stream: Box<dyn Transport>, moved: Arc<Mutex<Moved>>) -> Box<dyn Transport> {
-    metered(stream, move |direction, bytes| match direction {
-        _ if bytes < TRANSFER_BYTES_MIN => {}
-        Direction::Sent => locked(&moved).sent = Some(Instant::now()),
-        Direction::Received => locked(&moved).received = Some(Instant::now()),
-    })
-}
 
 /// Connects to `HOST:PORT`, and runs `then` on the stream. The lookup may take `limit`, and so may the rest. A slower
 /// lookup goes on, and serves a later call.
