@@ -6,7 +6,7 @@ use holdfast_proto::v1 as proto;
 use tonic::Code;
 
 use super::change_sources::ChangeSources;
-use crate::base::Error;
+use crate::base::{Error, trimmed};
 use crate::engine::{Client, Field as _, Numbered, Resource, Sort, Write};
 
 /// Proof of ownership of a change source, checked when a write is applied.
@@ -41,6 +41,41 @@ impl Client {
         self.write(request).await.inspect_err(|error| self.note_refused(fence.as_ref(), error))
     }
 
+    /// Reads whether a fence holds. If not, returns the refusal that a write under it would get.
+    pub(crate) async fn check_fence(&self, fence: &proto::Fence) -> Result<(), Error> {
+        let (client, proto::Fence { changesource_id: id, token, lock }) =
+            (self.with_linearizable_reads(), fence);
+        let refused = |reason, code, message, field: (&str, &str)| {
+            let error =
+                Error::refused(reason, code, message, &[field, ("token", &token.to_string())]);
+            self.note_refused(Some(fence), &error);
+            Err(error)
+        };
+        if !lock.is_empty() {
+            let found = client.locks().get(lock).await?;
+            if found.is_some_and(|it| it.holders.iter().any(|it| it.grant.token == *token)) {
+                return Ok(());
+            }
+            let message = format!("token {token} no longer holds lock {lock}; acquire it again");
+            return refused("LOCK_LOST", Code::FailedPrecondition, message, ("lock", lock));
+        }
+        let (found, id) = (client.change_sources().get(*id).await?, id.to_string());
+        let Some(source) = found else {
+            let message = format!("change source {id} does not exist");
+            return refused(
+                "UNKNOWN_CHANGE_SOURCE",
+                Code::NotFound,
+                message,
+                ("changesource_id", &id),
+            );
+        };
+        if source.claimant.is_some_and(|it| it.token == *token) {
+            return Ok(());
+        }
+        let message = format!("token {token} no longer holds change source {id}; claim it again");
+        refused("STALE_FENCE", Code::FailedPrecondition, message, ("changesource_id", &id))
+    }
+
     /// Marks the handles of a claim as lost, if `error` refuses its fence.
     pub(crate) fn note_refused(&self, fence: Option<&proto::Fence>, error: &Error) {
         if let Some(fence) = fence
@@ -60,7 +95,10 @@ impl ChangeSources {
     /// `STALE_FENCE` if the change source does not exist.
     pub async fn parse_fence(&self, text: &str) -> Result<Fence, Error> {
         let (name, token) = name_and_token(text)?;
-        let found = self.list(None, None).await?.into_iter().find(|source| source.name == name);
+        let sources = self.list(None, None).await?;
+        let named = |name: &str| sources.iter().find(|source| source.name == name);
+        // A name may itself begin with a blank.
+        let found = text.rsplit_once(':').and_then(|(exact, _)| named(exact)).or(named(name));
         found.map(|source| Fence { change_source: source.id, token }).ok_or_else(|| {
             let message = format!("change source {name} does not exist");
             Error::refused("STALE_FENCE", Code::FailedPrecondition, message, &[])
@@ -68,7 +106,7 @@ impl ChangeSources {
     }
 }
 
-/// Parses `NAME:TOKEN`, as in `HOLDFAST_LOCK_FENCE`.
+/// Parses `NAME:TOKEN`, as in `HOLDFAST_LOCK_FENCE`. Ignores a byte order mark and blanks around it.
 impl FromStr for LockFence {
     type Err = Error;
 
@@ -78,9 +116,9 @@ impl FromStr for LockFence {
 }
 
 fn name_and_token(text: &str) -> Result<(&str, u64), Error> {
-    let parts = text.rsplit_once(':').filter(|(name, _)| !name.is_empty());
+    let parts = trimmed(text).rsplit_once(':').filter(|(name, _)| !name.is_empty());
     let parsed = parts.and_then(|(name, token)| Some((name, token.parse().ok()?)));
-    parsed.ok_or_else(|| bad_fence(&format!("{text:?} is not a fence; write one as git-main:12")))
+    parsed.ok_or_else(|| bad_fence(&format!("{text:?} is malformed; write a fence as git-main:12")))
 }
 
 pub(super) fn bad_fence(message: &str) -> Error {

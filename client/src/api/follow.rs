@@ -8,16 +8,20 @@
 //! - Batches have rising revisions, and all come from one cluster.
 //! - The pages of a list are read at different revisions. A value that is newer than the first page is left to the
 //!   watch, so no cursor passes a write that an earlier page has missed.
+//! - A known key that such a list lacks may have been deleted after the first page. So the list is withheld until the
+//!   watch has passed the last page, and reports only the deletes that the watch has not.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tonic::Code;
 
-use super::state::State;
-use super::watch::events::{Change, Event, WatchFilter};
-use super::watch::{Watch, WatchOptions};
-use crate::base::Error;
+use super::state::listing::Page;
+use super::state::{State, StateItem};
+use super::watch::Watch;
+use super::watch::events::{Change, Event, WatchFilter, change, filter};
+use crate::base::{Errand, Error, trimmed};
 use crate::engine::{Client, ClusterId};
 
 /// Pause after a call that no node has answered.
@@ -36,6 +40,9 @@ pub struct Batch {
     pub values: BTreeMap<String, Option<Vec<u8>>>,
     /// Store it after handling the batch, and pass it to [`State::follow`] to resume.
     pub cursor: String,
+    /// Whether history was lost before this batch, which may have hidden deletes. A mirror then lists the object, and
+    /// drops the keys that the list lacks. See [`Follower::with_empty_batches`].
+    pub after_gap: bool,
 }
 
 /// An object's present values in the order of their revisions, and then each change. See [`State::follow`].
@@ -55,6 +62,13 @@ pub struct Follower {
     keys: BTreeSet<String>,
     /// Whole revisions, in order.
     ready: VecDeque<Write>,
+    /// While it is set, the ready revisions are withheld.
+    missing: Option<Missing>,
+    /// The revision of an empty batch that is due.
+    empty: Option<u64>,
+    is_after_gap: bool,
+    wants_empty: bool,
+    reading: Errand<Page<StateItem>>,
     phase: Phase,
 }
 
@@ -62,7 +76,6 @@ pub struct Follower {
 enum Phase {
     Starting { after: String },
     Listing(Scan),
-    Opening,
     Watching(Box<Watch>),
 }
 
@@ -72,6 +85,14 @@ struct Scan {
     revision: Option<u64>,
     keys: BTreeSet<String>,
     newer: Vec<Write>,
+}
+
+/// Known keys that a list lacks, and the revisions of its first and last page.
+#[derive(Debug)]
+struct Missing {
+    keys: BTreeSet<String>,
+    first: u64,
+    last: u64,
 }
 
 impl State {
@@ -93,19 +114,31 @@ impl State {
             position: 0,
             keys: BTreeSet::new(),
             ready: VecDeque::new(),
-            phase: Phase::Starting { after: after.unwrap_or_default().trim().to_owned() },
+            missing: None,
+            empty: None,
+            is_after_gap: false,
+            wants_empty: false,
+            reading: Errand::new(),
+            phase: Phase::Starting { after: trimmed(after.unwrap_or_default()).to_owned() },
         }
     }
 }
 
 impl Follower {
+    /// Reports a gap at once, even if its batch has no values. Otherwise [`Batch::after_gap`] waits for the next change.
+    /// A mirror needs this.
+    #[must_use]
+    pub fn with_empty_batches(self) -> Follower {
+        Follower { wants_empty: true, ..self }
+    }
+
     /// Waits for the next batch, through any outage. No batch is lost if you drop the future and call this again.
     ///
     /// # Errors
     /// Refused as:
     /// - `OTHER_CLUSTER` if the cursor or this follower belongs to another cluster, as after a restore. Start again
     ///   without a cursor.
-    /// - `BAD_CURSOR` if the cursor is not one of this object.
+    /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object.
     /// - `UNKNOWN_OBJECT` if the object does not exist, or was removed.
     pub async fn next(&mut self) -> Result<Batch, Error> {
         let object = self.object;
@@ -127,6 +160,7 @@ impl Follower {
             self.check_cluster()?;
             match stepped {
                 Err(error) if error.reason() == Some("COMPACTED") => {
+                    self.release();
                     self.phase = Phase::Listing(Scan::default());
                 }
                 Err(error @ Error::Unavailable { .. }) => {
@@ -135,17 +169,22 @@ impl Follower {
                     }
                     tokio::time::sleep(PAUSE).await;
                 }
+                // The refusal comes again after the withheld batches.
+                Err(_) if self.missing.is_some() => self.release(),
                 stepped => stepped?,
             }
         }
     }
 
     fn take(&mut self) -> Option<Batch> {
-        let revision = self.ready.front()?.0;
+        if self.missing.is_some() {
+            return None;
+        }
+        let revision = self.empty.take().or(self.ready.front().map(|(at, ..)| *at))?;
         let cursor = format!("{}:{}:{revision}", self.cluster.as_ref()?, self.subject);
         let count = self.ready.partition_point(|(at, ..)| *at == revision);
         let values = self.ready.drain(..count).map(|(_, name, value)| (name, value)).collect();
-        Some(Batch { revision, values, cursor })
+        Some(Batch { revision, values, cursor, after_gap: std::mem::take(&mut self.is_after_gap) })
     }
 
     /// Fails once the client has switched to another cluster, where the object's id may mean something else.
@@ -154,23 +193,30 @@ impl Follower {
             return Ok(());
         };
         self.ready.clear();
+        self.empty = None;
         Err(error)
     }
 
     async fn step(&mut self) -> Result<(), Error> {
+        let page = |after: &str, limit| -> BoxFuture<'static, Result<Page<StateItem>, Error>> {
+            let (state, object, after) = (self.client.state(), self.object, after.to_owned());
+            Box::pin(async move { state.list_page(object, &after, limit).await })
+        };
         match &mut self.phase {
             Phase::Starting { after } => {
-                let newest = self.client.state().list_page(self.object, "", 1).await?.revision;
+                let newest = self.reading.run(|| page("", 1)).await?.revision;
                 let cluster = self.client.cluster_id().unwrap_or_default();
-                (self.position, self.phase) = match after.is_empty() {
-                    true => (0, Phase::Listing(Scan::default())),
-                    false => (revision_of(after, &cluster, &self.subject, newest)?, Phase::Opening),
-                };
+                if after.is_empty() {
+                    self.phase = Phase::Listing(Scan::default());
+                } else {
+                    let revision = revision_of(after, &cluster, &self.subject, newest)?;
+                    self.watch_after(revision);
+                }
                 self.cluster = Some(cluster.into());
             }
             Phase::Listing(scan) => {
                 let after = scan.keys.last().map_or("", String::as_str);
-                let page = self.client.state().list_page(self.object, after, 0).await?;
+                let page = self.reading.run(|| page(after, 0)).await?;
                 let revision = *scan.revision.get_or_insert(page.revision);
                 for item in page.items {
                     scan.keys.insert(item.name.clone());
@@ -180,55 +226,71 @@ impl Follower {
                 }
                 if !page.more {
                     let scan = std::mem::take(scan);
-                    self.finish(scan, revision);
+                    self.finish(scan, revision, page.revision);
                 }
             }
-            Phase::Opening => {
-                let (object, name_prefix) = (Some(self.object), String::new());
-                let filters = vec![WatchFilter::State { object, name_prefix }];
-                let options = WatchOptions { from_revision: Some(self.position + 1), filters };
-                self.phase = Phase::Watching(Box::new(self.client.watch(options).await?));
-            }
-            // A revision arrives in one response, so only its first change is waited for.
-            Phase::Watching(watch) => loop {
-                let Change { revision, event } = watch.next().await?;
-                if let Event::StatePut { name, value, .. } = event {
-                    self.keys.insert(name.clone());
-                    self.ready.push_back((revision, name, Some(value)));
-                } else if let Event::StateDeleted { name, .. } = event {
-                    self.keys.remove(&name);
-                    self.ready.push_back((revision, name, None));
+            // A response has only whole revisions.
+            Phase::Watching(watch) => {
+                watch.receive().await?;
+                for Change { revision, event } in
+                    std::iter::from_fn(|| watch.take()).filter_map(change)
+                {
+                    if let Event::StatePut { name, value, .. } = event {
+                        self.keys.insert(name.clone());
+                        self.ready.push_back((revision, name, Some(value)));
+                    } else if let Event::StateDeleted { name, .. } = event {
+                        self.keys.remove(&name);
+                        self.ready.push_back((revision, name, None));
+                    }
                 }
                 self.position = watch.revision();
-                if self.position >= revision {
-                    break;
-                }
-            },
+            }
+        }
+        if self.missing.as_ref().is_some_and(|it| it.keys.is_empty() || it.last <= self.position) {
+            self.release();
         }
         Ok(())
     }
 
-    /// Makes the values of a complete list ready.
-    fn finish(&mut self, Scan { keys, mut newer, .. }: Scan, revision: u64) {
-        // Deletes go first, because a consumer that resumes halfway cannot find them again.
-        let first = newer.iter().map(|(at, ..)| *at).min().unwrap_or(revision);
-        newer.extend(self.keys.difference(&keys).map(|name| (first, name.clone(), None)));
+    /// Takes in a complete list, whose pages were read from revision `first` to `last`.
+    fn finish(&mut self, Scan { keys, mut newer, .. }: Scan, first: u64, last: u64) {
+        self.missing = Some(Missing { keys: &self.keys - &keys, first, last });
+        self.is_after_gap |= (1..first).contains(&self.position);
         newer.sort_unstable_by_key(|(at, ..)| *at);
         (self.ready, self.keys) = (newer.into(), keys);
-        (self.position, self.phase) = (revision, Phase::Opening);
+        self.watch_after(first);
+    }
+
+    fn watch_after(&mut self, revision: u64) {
+        let values = WatchFilter::State { object: Some(self.object), name_prefix: String::new() };
+        let watch = Watch::unopened(self.client.clone(), vec![filter(&values)], Some(revision + 1));
+        (self.position, self.phase) = (revision, Phase::Watching(Box::new(watch)));
+    }
+
+    /// Completes a withheld list with the deletes of its gap.
+    fn release(&mut self) {
+        let Some(Missing { mut keys, first, last }) = self.missing.take() else { return };
+        for (_, name, _) in self.ready.iter().take_while(|(at, ..)| *at <= last) {
+            keys.remove(name);
+        }
+        // Deletes go first, because a consumer that resumes halfway cannot find them again.
+        let oldest = self.ready.front().map_or(first, |(at, ..)| first.min(*at));
+        keys.into_iter().for_each(|name| self.ready.push_front((oldest, name, None)));
+        self.empty =
+            (self.is_after_gap && self.wants_empty && self.ready.is_empty()).then_some(first);
     }
 }
 
 /// Checks a cursor against the cluster, the subject and the cluster's newest revision. Returns the cursor's revision.
 fn revision_of(cursor: &str, cluster: &str, subject: &str, newest: u64) -> Result<u64, Error> {
-    let bad = || {
-        let message = format!("{cursor:?} is not a cursor of this object");
-        Error::refused("BAD_CURSOR", Code::InvalidArgument, message, &[])
-    };
+    let bad = |message| Error::refused("BAD_CURSOR", Code::InvalidArgument, message, &[]);
+    let malformed = || bad(format!("the cursor {cursor:?} is malformed"));
     let [meant, namespace, object, revision] = Vec::from_iter(cursor.split(':'))[..] else {
-        return Err(bad());
+        return Err(malformed());
     };
-    let revision = revision.parse().map_err(|_| bad())?;
+    let is_uuid = meant.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && meant.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'));
+    let revision = revision.parse().ok().filter(|_| is_uuid).ok_or_else(malformed)?;
     if meant != cluster {
         let message =
             format!("the cursor is of cluster {meant}, not {cluster}; start again without it");
@@ -236,5 +298,6 @@ fn revision_of(cursor: &str, cluster: &str, subject: &str, newest: u64) -> Resul
         return Err(Error::refused("OTHER_CLUSTER", Code::FailedPrecondition, message, &fields));
     }
     let fits = subject.split_once(':') == Some((namespace, object)) && revision <= newest;
-    fits.then_some(revision).ok_or_else(bad)
+    fits.then_some(revision)
+        .ok_or_else(|| bad(format!("{cursor:?} is not a cursor of this object")))
 }

@@ -3,17 +3,21 @@
 mod boottime;
 mod config;
 mod deadline;
+mod errand;
 mod error;
 mod locked;
 mod millis;
 mod thousands;
+mod trimmed;
 
 pub use boottime::BootTime;
 pub use config::ClientConfig;
 pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX};
 pub(crate) use deadline::Deadline;
+pub(crate) use errand::Errand;
 pub(crate) use error::is_lost_session;
 pub use error::{Applied, Attempt, Cause, Error, Header};
 pub(crate) use locked::locked;
 pub(crate) use millis::millis;
 pub(crate) use thousands::grouped;
+pub(crate) use trimmed::trimmed;

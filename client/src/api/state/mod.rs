@@ -33,7 +33,7 @@ const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 #[derive(Debug, Clone)]
 pub struct State {
     pub(crate) client: Client,
-    fence: Option<proto::Fence>,
+    pub(crate) fence: Option<proto::Fence>,
 }
 
 /// A value and the revision that wrote it.

@@ -114,7 +114,7 @@ pub enum Event {
     },
 }
 
-pub(super) fn filter(filter: &WatchFilter) -> proto::WatchFilter {
+pub(in crate::api) fn filter(filter: &WatchFilter) -> proto::WatchFilter {
     use proto::watch_filter::What;
     let what = match filter {
         WatchFilter::State { object, name_prefix } => What::State(proto::StateFilter {
@@ -138,7 +138,7 @@ pub(super) fn filter(filter: &WatchFilter) -> proto::WatchFilter {
 }
 
 /// Converts an event. Returns `None` for unknown kinds and for lock events, which `locks::watch` delivers.
-pub(super) fn change(event: proto::WatchEvent) -> Option<Change> {
+pub(in crate::api) fn change(event: proto::WatchEvent) -> Option<Change> {
     use proto::watch_event::Event as Wire;
     let revision = event.revision;
     let event = match event.event? {

@@ -90,7 +90,7 @@ async fn consumers_get_every_item_in_order() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-async fn fault(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+pub(super) async fn fault(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     match name {
         "kill the leader" => cluster.restart(leader)?,

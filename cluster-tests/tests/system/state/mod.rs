@@ -3,6 +3,7 @@
 mod consumers;
 pub(crate) mod counter;
 mod late_copies;
+mod mirrors;
 mod removal;
 mod restarts;
 pub(crate) mod watch;

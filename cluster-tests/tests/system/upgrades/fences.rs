@@ -31,7 +31,7 @@ async fn no_stale_write_is_applied_beside_0_8_0() -> anyhow::Result<()> {
             for (line, done) in commands.chain(requests) {
                 let why = match (grant.is_claim && !line.starts_with("state"), node) {
                     (false, _) => "stale-fence",
-                    (true, 0) => "bad-request",
+                    (true, 0) if !line.starts_with("stm") => "bad-request",
                     (true, _) => "upgrade",
                 };
                 let said = format!("{:#}", done.err().context(*line)?).to_lowercase();
