@@ -24,7 +24,7 @@ impl FenceArgs {
     /// The API of object state, under the fence.
     pub(super) async fn state(&self, connection: &Connection) -> Outcome<State> {
         let state = connection.client.state();
-        Ok(match (self.claim(connection).await?, self.lock()) {
+        Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
             (Some(claim), _) => state.with_fence(claim),
             (None, Some(lock)) => state.with_fence(lock),
             (None, None) => state,
@@ -34,7 +34,7 @@ impl FenceArgs {
     /// The API of variables, under the fence. It retries a commit until the call timeout while the cluster is busy.
     pub(super) async fn store(&self, connection: &Connection) -> Outcome<Store> {
         let store = connection.client.stm().with_budget(connection.client.call_timeout());
-        Ok(match (self.claim(connection).await?, self.lock()) {
+        Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
             (Some(claim), _) => store.with_claim(claim),
             (None, Some(lock)) => store.with_fence(lock),
             (None, None) => store,
@@ -44,8 +44,12 @@ impl FenceArgs {
     /// Looks up the change source of `--fence`. A missing one counts as a stale fence, because exit code 1 would tell
     /// the caller that another write has won.
     async fn claim(&self, connection: &Connection) -> Outcome<Option<Fence>> {
-        let Some(FenceRef { name, token }) = &self.fence else { return Ok(None) };
-        match claim::find(connection, name).await {
+        let Some(FenceRef { name, untrimmed, token }) = &self.fence else { return Ok(None) };
+        let mut found = claim::find(connection, untrimmed).await;
+        if name != untrimmed && found.as_ref().is_err_and(|failure| failure.code == Code::Absent) {
+            found = claim::find(connection, name).await;
+        }
+        match found {
             Ok(source) => Ok(Some(Fence { change_source: source.id, token: *token })),
             Err(failure) if failure.code == Code::Absent => {
                 Err(Failure { code: Code::StaleFence, ..failure })
@@ -54,8 +58,11 @@ impl FenceArgs {
         }
     }
 
-    fn lock(&self) -> Option<LockFence> {
-        self.lock.clone().map(|FenceRef { name, token }| LockFence { lock: name, token })
+    async fn lock(&self, connection: &Connection) -> Outcome<Option<LockFence>> {
+        let Some(FenceRef { name, untrimmed, token }) = self.lock.clone() else { return Ok(None) };
+        let locks = connection.client.locks();
+        let is_exact = name == untrimmed || connection.call(locks.get(&untrimmed)).await?.is_some();
+        Ok(Some(LockFence { lock: if is_exact { untrimmed } else { name }, token }))
     }
 }
 
@@ -64,6 +71,8 @@ impl FenceArgs {
 struct FenceRef {
     /// The name of the change source or lock. It may contain colons.
     name: String,
+    /// The name with the blanks before it. It counts if a change source or lock has exactly that name.
+    untrimmed: String,
     token: u64,
 }
 
@@ -71,10 +80,10 @@ impl FromStr for FenceRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wanted = || "write a fence as git-main:12".to_owned();
-        let (name, token) = text.rsplit_once(':').ok_or_else(wanted)?;
-        let token = token.parse().map_err(|_| wanted())?;
-        Ok(Self { name: name.to_owned(), token })
+        let wanted = || "it is malformed; write a fence as git-main:12".to_owned();
+        let (untrimmed, _) = text.rsplit_once(':').ok_or_else(wanted)?;
+        let LockFence { lock: name, token } = text.parse().map_err(|_| wanted())?;
+        Ok(Self { name, untrimmed: untrimmed.to_owned(), token })
     }
 }
 

@@ -4,7 +4,8 @@ use std::io;
 
 use serde_json::{Value, json};
 
-use super::{Audience, Format, Output, Table, print, with_schema, write};
+use super::withheld::Withheld;
+use super::{Audience, Format, Output, Table, with_schema, write};
 
 /// Rows of a table that are aligned together. They take some tens of MiB at most.
 const ROWS_MAX: usize = 10_000;
@@ -23,6 +24,7 @@ pub(crate) struct LongList<const N: usize> {
     json: String,
     /// What follows the last item with `-o json`.
     json_end: String,
+    withheld: Option<Withheld>,
 }
 
 impl<const N: usize> LongList<N> {
@@ -33,13 +35,27 @@ impl<const N: usize> LongList<N> {
         revision: Option<u64>,
     ) -> Self {
         let (rows, json, json_end) = Default::default();
-        let mut list =
-            LongList { output, schema, header, revision, count: 0, rows, json, json_end };
+        let mut list = LongList {
+            output,
+            schema,
+            header,
+            revision,
+            count: 0,
+            rows,
+            json,
+            json_end,
+            withheld: None,
+        };
         if output.format == Format::Json {
             list.json = format!("{:#}\n", list.labelled(json!({ member: [] })));
             list.json_end = list.json.split_off(list.json.find(']').expect("it has an array"));
         }
         list
+    }
+
+    /// Prints nothing before [`LongList::finish`]. For a list whose pages are read at different revisions.
+    pub(crate) fn withheld(self) -> Self {
+        LongList { withheld: Some(Withheld::default()), ..self }
     }
 
     pub(crate) fn push(
@@ -67,6 +83,9 @@ impl<const N: usize> LongList<N> {
         }
         self.json += &self.json_end;
         self.flush();
+        if let Some(withheld) = self.withheld {
+            withheld.print();
+        }
         if let Some(revision) = self.revision {
             self.output.note(&format!("at revision {revision}"));
         }
@@ -80,13 +99,16 @@ impl<const N: usize> LongList<N> {
     }
 
     fn flush(&mut self) {
-        if self.output.format != Format::Text {
-            return write(
-                Audience::of(&io::stdout()).json(std::mem::take(&mut self.json)).as_bytes(),
-            );
+        let text = if self.output.format == Format::Text {
+            let text = Table::new(self.header, self.rows.drain(..)).text();
+            let without_header = text.split_once('\n').filter(|_| self.count > ROWS_MAX);
+            format!("{}\n", without_header.map_or(text.as_str(), |(_, rows)| rows))
+        } else {
+            Audience::of(&io::stdout()).json(std::mem::take(&mut self.json))
+        };
+        match self.withheld.take() {
+            Some(withheld) => self.withheld = withheld.add(text.as_bytes()),
+            None => write(text.as_bytes()),
         }
-        let text = Table::new(self.header, self.rows.drain(..)).text();
-        let without_header = text.split_once('\n').filter(|_| self.count > ROWS_MAX);
-        print(without_header.map_or(&text, |(_, rows)| rows));
     }
 }

@@ -19,13 +19,15 @@ pub(crate) mod shell;
 pub(crate) mod sink;
 pub(crate) mod stderr;
 mod table;
+mod withheld;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
+use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::{Value, json};
 
 pub(crate) use codes::{Code, Exit};
@@ -206,6 +208,26 @@ pub(crate) fn print_json(value: &Value) {
 pub(crate) fn print_styled(text: &str) {
     let mut stdout = anstream::stdout();
     leave_if_unwritten(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
+}
+
+/// Makes the process exit with 0 as soon as the reader of stdout has gone. A command that waits for news would
+/// otherwise keep its pipeline alive until its next line.
+pub(crate) fn leave_with_reader() {
+    let stdout = io::stdout();
+    if stdout.is_terminal() {
+        return;
+    }
+    let wait = move || {
+        // Without requested events, only an error or a hang-up ends the wait. A file has neither.
+        let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
+        let waited = rustix::io::retry_on_intr(|| poll(&mut polled, None));
+        if waited.is_ok() && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP) {
+            process::exit(0);
+        }
+    };
+    if let Err(error) = std::thread::Builder::new().name("reader".into()).spawn(wait) {
+        stderr::line(&format!("warning: a closed pipe is noticed only at the next line: {error}"));
+    }
 }
 
 fn print(escaped: &str) {

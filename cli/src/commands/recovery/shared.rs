@@ -70,6 +70,8 @@ pub(super) fn next_steps(founded: &Founded) -> String {
     let withheld = founded.withheld.lines().join("\n");
     format!(
         "The new cluster is {}, with n1 as its only node. All sessions and leases have ended.\n\
+         Claims without a lease are data: they keep the owners and tokens of that revision. \
+         Check holdfast changesource list.\n\
          {withheld}\n{trust}\n{owner}\n  \
          Start   holdfast serve --data-dir {} {flags}\n  \
          Others  {others}    (with empty directories)",

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::exclusive::ExclusiveArgs;
+use super::value::Newline;
 use crate::cluster::{CallArgs, ReadArgs};
 use crate::commands::fence::FenceArgs;
 use crate::words::ObjectName;
@@ -19,7 +20,7 @@ pub(crate) struct StateArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StateVerb {
-    /// Print a value; exit 1 if it does not exist
+    /// Print a value and a newline; exit 1 if it does not exist
     Get {
         /// The state object, as name or class/name; the default class is cli
         object: ObjectName,
@@ -27,6 +28,8 @@ pub(crate) enum StateVerb {
         key: String,
         #[command(flatten)]
         from: SourceArgs,
+        #[command(flatten)]
+        newline: Newline,
     },
     /// Write a value; exit 1 if a concurrent write won
     #[command(visible_alias = "put")]
@@ -35,7 +38,7 @@ pub(crate) enum StateVerb {
         object: ObjectName,
         /// Key within the state object
         key: String,
-        /// JSON text, stored byte for byte; - reads stdin
+        /// JSON text; - reads stdin, and drops one final newline
         #[arg(allow_negative_numbers = true)]
         value: String,
         /// Write only if the value has this revision; 0 means that it must not exist
@@ -46,6 +49,8 @@ pub(crate) enum StateVerb {
         /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
+        #[command(flatten)]
+        newline: Newline,
     },
     /// Write a value only if none exists; otherwise print the existing value and exit 1
     Create {
@@ -53,7 +58,7 @@ pub(crate) enum StateVerb {
         object: ObjectName,
         /// Key within the state object
         key: String,
-        /// JSON text, stored byte for byte; - reads stdin
+        /// JSON text; - reads stdin, and drops one final newline
         #[arg(allow_negative_numbers = true, required_unless_present = "exec")]
         value: Option<String>,
         #[command(flatten)]
@@ -63,6 +68,8 @@ pub(crate) enum StateVerb {
         /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
+        #[command(flatten)]
+        newline: Newline,
     },
     /// Atomically add to an integer value, and print the sum
     Add {
@@ -82,9 +89,11 @@ pub(crate) enum StateVerb {
         object: ObjectName,
         /// Key within the state object; a missing value is treated as empty
         key: String,
-        /// The text to append; - reads stdin
+        /// The text to append; - reads stdin, and drops one final newline
         #[arg(allow_hyphen_values = true)]
         text: String,
+        #[command(flatten)]
+        newline: Newline,
         #[command(flatten)]
         fence: FenceArgs,
     },
@@ -125,6 +134,9 @@ pub(crate) enum StateVerb {
         /// Resume after the batch with this cursor; if empty, begin with the oldest value
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
+        /// Report a gap in the history at once, even if its batch has no values; a mirror needs this
+        #[arg(long)]
+        empty_batches: bool,
     },
     /// Export all rows of the namespace with their ids, as JSON lines or into a Buildbot database
     Export {
@@ -182,7 +194,7 @@ pub(crate) struct SourceArgs {
 const FOLLOW_HELP: &str = "\
 Prints one batch for each revision, as one line with -o jsonl. Store its cursor after handling it. \
 If the nodes no longer have the history, only the latest value of each key is printed, and only the deletes of keys \
-that this process has seen.";
+that this process has seen. In JSON, the next batch then has after_gap set to true.";
 
 const IMPORT_HELP: &str = "\
 An export is imported with its ids, and refused if it is incomplete. To load values, write one on each line; \

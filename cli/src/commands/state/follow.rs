@@ -7,23 +7,32 @@ use serde_json::{Value, json};
 
 use super::source::Source;
 use crate::cluster::Connection;
-use crate::output::{Exit, Format, Outcome, Output, bytes_json, bytes_line};
+use crate::output::{Exit, Format, Outcome, Output, bytes_json, bytes_line, leave_with_reader};
 use crate::words::ObjectName;
 
 /// How often an object that does not exist yet is looked up.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const START_AGAIN: &str = "follow without --after to get all present values again";
 
+pub(super) struct Options<'a> {
+    pub(super) after: Option<&'a str>,
+    pub(super) wants_empty: bool,
+}
+
 pub(super) async fn run(
     connection: &Connection,
     object: &ObjectName,
-    after: Option<&str>,
+    Options { after, wants_empty }: Options<'_>,
     output: Output,
 ) -> Outcome<Exit> {
+    leave_with_reader();
     // Scripts read JSON from this command for days, and their logs should say why nothing arrives.
     let notes = Output { format: Format::Text };
     let id = found(connection, object, after, notes).await?;
     let mut follower = connection.client.state().follow(id, after);
+    if wants_empty {
+        follower = follower.with_empty_batches();
+    }
     let error = loop {
         let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
         match follower.next_reporting(outage).await {
@@ -47,7 +56,7 @@ async fn found(
     loop {
         let (is_down, awaited) = match state.find_object_id(&object.name, &object.class).await {
             Ok(Some(id)) => return Ok(id),
-            Ok(None) if after.is_some_and(|it| !it.trim().is_empty()) => {
+            Ok(None) if after.is_some_and(|it| !it.replace('\u{feff}', "").trim().is_empty()) => {
                 return Source::cluster(connection, false).existing(object).await;
             }
             Ok(None) => (false, format!("object {object}")),
@@ -61,7 +70,7 @@ async fn found(
     }
 }
 
-fn print(Batch { revision, values, cursor, .. }: &Batch, output: Output) {
+fn print(Batch { revision, values, cursor, after_gap, .. }: &Batch, output: Output) {
     let lines = values.iter().map(|(key, value)| match value {
         Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
         None => format!("{revision}  {key}  deleted"),
@@ -76,6 +85,7 @@ fn print(Batch { revision, values, cursor, .. }: &Batch, output: Output) {
             "schema": "holdfast.state.follow/v1",
             "revision": revision.to_string(),
             "cursor": cursor,
+            "after_gap": after_gap,
             "items": Value::from_iter(items),
         })
     });

@@ -1,4 +1,4 @@
-//! `holdfast state`: reads and writes the values of objects, byte for byte.
+//! `holdfast state`: reads and writes the values of objects.
 
 mod args;
 mod buildbot_sql;
@@ -25,7 +25,7 @@ use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text
 use crate::words::ObjectName;
 use exclusive::ExclusiveArgs;
 use source::Source;
-use value::{read_value, shown};
+use value::{Newline, read_value, shown};
 
 pub(crate) use args::{StateArgs, StateVerb};
 
@@ -58,8 +58,8 @@ pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
 
 /// Carries out a verb that only reads.
 async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit> {
-    if let StateVerb::Get { object, key, .. } = verb {
-        get(source, object, key, output).await
+    if let StateVerb::Get { object, key, newline, .. } = verb {
+        get(source, object, key, *newline, output).await
     } else if let StateVerb::Export { to_buildbot_sql: Some(url), overwrite, .. } = verb {
         buildbot_sql::export(source, url, *overwrite, output).await
     } else if let StateVerb::Export { file, object, .. } = verb {
@@ -79,21 +79,22 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
         | StateVerb::Export { from, .. } => {
             read(&Source::cluster(connection, from.read.local), verb, output).await
         }
-        StateVerb::Set { object, key, value, if_revision, fence, raw } => {
-            key_of(object, key, fence).set(read_value(value, *raw)?, *if_revision).await
+        StateVerb::Set { object, key, value, if_revision, fence, raw, newline } => {
+            key_of(object, key, fence).set(read_value(value, *raw, *newline)?, *if_revision).await
         }
-        StateVerb::Create { object, key, value, exclusive, fence, raw } => {
-            key_of(object, key, fence).create(value.as_deref(), exclusive, *raw).await
+        StateVerb::Create { object, key, value, exclusive, fence, raw, newline } => {
+            key_of(object, key, fence).create(value.as_deref(), exclusive, *raw, *newline).await
         }
         StateVerb::Add { object, key, number, fence } => {
             key_of(object, key, fence).add(*number).await
         }
-        StateVerb::Append { object, key, text, fence } => {
-            key_of(object, key, fence).append(read_value(text, true)?).await
+        StateVerb::Append { object, key, text, fence, newline } => {
+            key_of(object, key, fence).append(read_value(text, true, *newline)?).await
         }
         StateVerb::Del { object, key, fence } => key_of(object, key, fence).delete().await,
-        StateVerb::Follow { object, after } => {
-            follow::run(connection, object, after.as_deref(), output).await
+        StateVerb::Follow { object, after, empty_batches } => {
+            let options = follow::Options { after: after.as_deref(), wants_empty: *empty_batches };
+            follow::run(connection, object, options, output).await
         }
         StateVerb::Drop { object, force } => {
             let id = Source::cluster(connection, false).existing(object).await?;
@@ -149,12 +150,19 @@ impl ObjectKey<'_> {
         Ok(if written.written { Exit::Done } else { Exit::No })
     }
 
-    async fn create(&self, value: Option<&str>, args: &ExclusiveArgs, raw: bool) -> Outcome<Exit> {
+    async fn create(
+        &self,
+        value: Option<&str>,
+        args: &ExclusiveArgs,
+        raw: bool,
+        newline: Newline,
+    ) -> Outcome<Exit> {
         let created = if let Some(command) = &args.exec {
             let (state, id) = self.writable().await?;
-            exclusive::create(self.connection, &state, (id, self.key), command, args, raw).await?
+            exclusive::create(self.connection, &state, (id, self.key), command, args, raw, newline)
+                .await?
         } else {
-            let value = read_value(value.unwrap_or("-"), raw)?;
+            let value = read_value(value.unwrap_or("-"), raw, newline)?;
             let (state, id) = self.writable().await?;
             self.connection.call(state.create(id, self.key, value)).await?
         };
@@ -213,10 +221,16 @@ fn absent(object: &ObjectName, key: &str) -> Failure {
     Failure::new(Code::Absent, format!("{object} has no key {key}"))
 }
 
-async fn get(source: &Source, object: &ObjectName, key: &str, output: Output) -> Outcome<Exit> {
+async fn get(
+    source: &Source,
+    object: &ObjectName,
+    key: &str,
+    newline: Newline,
+    output: Output,
+) -> Outcome<Exit> {
     let value = source.value(source.existing(object).await?, key).await?;
     let value = value.ok_or_else(|| absent(object, key))?;
-    output.answer_verbatim(&value.bytes, || {
+    newline.answer(output, &value.bytes, || {
         let mut row = shared(object).item(key, &value.bytes, value.mod_revision);
         row["revision"] = json!(value.revision.to_string());
         with_schema(schema::STATE, row)
@@ -228,7 +242,8 @@ async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<E
     let id = source.existing(object).await?;
     let mut page = source.values(id, "").await?;
     let header = &["KEY", "REVISION", "VALUE"];
-    let mut list = LongList::new(output, (schema::STATE, "items"), header, Some(page.revision));
+    let mut list =
+        LongList::new(output, (schema::STATE, "items"), header, Some(page.revision)).withheld();
     loop {
         for it in &page.items {
             list.push(
@@ -245,7 +260,8 @@ async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<E
 
 async fn list_objects(source: &Source, output: Output) -> Outcome<Exit> {
     let (mut page, header) = (source.objects(0).await?, &["OBJECT", "ID"]);
-    let mut list = LongList::new(output, (schema::OBJECTS, "objects"), header, Some(page.revision));
+    let mut list =
+        LongList::new(output, (schema::OBJECTS, "objects"), header, Some(page.revision)).withheld();
     loop {
         for it in &page.items {
             let name = ObjectName { class: it.class_name.clone(), name: it.name.clone() };

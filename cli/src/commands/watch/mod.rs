@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{CallArgs, Connection};
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, print_json, print_line,
-    with_schema,
+    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, leave_with_reader,
+    print_json, print_line, with_schema,
 };
 use names::Names;
 
@@ -72,6 +72,7 @@ pub(crate) async fn follow(
     is_wanted: impl Fn(&str) -> bool,
     output: Output,
 ) -> Outcome<Exit> {
+    leave_with_reader();
     let has_objects = options.filters.iter().any(|it| matches!(it, WatchFilter::State { .. }));
     let mut watch = connection.call(connection.client.watch(options)).await?;
     let mut names = match has_objects {
@@ -99,6 +100,7 @@ async fn follow_locks(
     from_revision: Option<u64>,
     output: Output,
 ) -> Outcome<Exit> {
+    leave_with_reader();
     let mut watch = connection.call(connection.client.locks().watch(None, from_revision)).await?;
     output.note(&format!("watching {prefix} from revision {}", watch.revision() + 1));
     loop {

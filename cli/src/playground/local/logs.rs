@@ -13,7 +13,9 @@ use serde_json::json;
 
 use super::target::{self, Target};
 use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, LocalNode, Places};
-use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line, with_schema};
+use crate::output::{
+    Code, Failure, Format, Outcome, Output, leave_with_reader, print_json, print_line, with_schema,
+};
 use crate::words::NodeRef;
 
 /// How often `--follow` checks the log files for new lines.
@@ -70,6 +72,7 @@ pub(crate) async fn run(args: &LogsArgs, output: Output) -> Outcome<()> {
     if !args.follow {
         return Ok(());
     }
+    leave_with_reader();
     loop {
         tokio::time::sleep(FOLLOW_EVERY).await;
         print(&read_all(&mut tails)?, is_single, output);

@@ -31,7 +31,7 @@ const STATE: &str = "set set_if create atomic_create create_exclusive update add
 const STORE: &str = "usevar using set set_values prepare delete transact transact_with";
 const METHODS_EXEMPT: &str = "get_object_id find_object_id get get_local get_many list list_page \
     list_objects list_objects_page follow export import with_fence with_claim with_budget \
-    with_writes read read_local dump snapshot keys versions";
+    with_writes read read_local dump snapshot keys versions object";
 
 /// A grant of the change source or the lock `a:b`.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +63,43 @@ async fn commands() -> anyhow::Result<()> {
     }
     let site = Site::new(&cluster).await?;
     site.check(COMMANDS, async |line, grant| site.command(0, line, grant)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stale_creator_runs_nothing_but_gets_a_present_value() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let site = Site::new(&cluster).await?;
+    for grant in &site.grants {
+        site.reset().await?;
+        let flag = if grant.is_claim { "--fence" } else { "--lock" };
+        let (command, code) = if grant.is_live { ("echo 2", 0) } else { ("false", 5) };
+        let fence = format!("a:b:{}", grant.token);
+        let create = |key| {
+            let verb = "state create --exclusive --ttl 60s --wait 0s o".split(' ');
+            cluster.command(&Vec::from_iter(verb.chain([key, "--exec", command, flag, &fence])))
+        };
+        let (new, old) = (create("new")?, create("old")?);
+        ensure!(new.code == Some(code) && old.stdout.starts_with("exists"), "{new:?} {old:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blanks_around_a_fence_count_only_as_part_of_a_name() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let options = LockOptions { ttl: LONG_TTL, ..Default::default() };
+    for (name, written) in [("a", "\u{feff} a"), (" a", " a")] {
+        let client = cluster.client();
+        cluster.succeed(&["changesource", "claim", name, "--as", "one"])?;
+        let (sources, lock) = (client.change_sources(), client.locks().hold(name, &options).await?);
+        let id = sources.parse_fence(&format!("{written}:1\r\n")).await?.change_source;
+        let claim = sources.get(id).await?.and_then(|it| it.claimant).context("no claim")?;
+        assert_eq!(id, sources.find_id(name).await?);
+        for (flag, token) in [("--fence", claim.token), ("--lock", lock.grant().token)] {
+            cluster.succeed(&["state", "add", "o", "n", flag, &format!("{written}:{token} \r")])?;
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,8 @@ use anyhow::Context as _;
 use holdfast_client::{Follower, Row};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
 
+use crate::quick::http_api::shell;
+
 /// The next batch as text, and its cursor.
 async fn next(follower: &mut Follower) -> anyhow::Result<(String, String)> {
     let batch = tokio::time::timeout(HANG, follower.next()).await??;
@@ -31,7 +33,7 @@ async fn a_gap_hides_only_overwritten_values_and_unknown_deletes() -> anyhow::Re
     state.delete(object, "z").await?;
     cluster.stop(0).await?;
     cluster.start_node(0)?;
-    let mut resumed = state.follow(object, Some(&cursor));
+    let mut resumed = state.follow(object, Some(&format!("\u{feff} {cursor}\r\n")));
     assert_eq!([next(&mut running).await?.0, next(&mut resumed).await?.0], ["b=1 -z", "b=1"]);
 
     let row = |name: &str| Row::Value { object, name: name.to_owned(), bytes: Vec::new() };
@@ -45,7 +47,8 @@ async fn a_gap_hides_only_overwritten_values_and_unknown_deletes() -> anyhow::Re
         (object, "12".to_owned(), "BAD_CURSOR"),
         (object, format!("{cursor}000"), "BAD_CURSOR"),
         (object, cursor.replace("%20", ""), "BAD_CURSOR"),
-        (object, format!("0{cursor}"), "OTHER_CLUSTER"),
+        (object, format!("0{cursor}"), "BAD_CURSOR"),
+        (object, format!("f{}", &cursor[1..]), "OTHER_CLUSTER"),
         (state.get_object_id("other", "cli").await?, cursor, "BAD_CURSOR"),
     ] {
         let error = state.follow(object, Some(&cursor)).next().await.err().context(cursor)?;
@@ -54,6 +57,54 @@ async fn a_gap_hides_only_overwritten_values_and_unknown_deletes() -> anyhow::Re
     client.removal().remove_object(object).await?;
     assert_eq!(next(&mut running).await?.0, "-b -c -d");
     assert_eq!(running.next().await.err().context("it goes on")?.reason(), Some("UNKNOWN_OBJECT"));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_of_only_deletes_is_reported_once() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let state = cluster.client().state();
+    let object = state.get_object_id("o", "cli").await?;
+    state.set(object, "gone", "1").await?;
+    let first = state.follow(object, None).next().await?;
+    state.delete(object, "gone").await?;
+    cluster.stop(0).await?;
+    cluster.start_node(0)?;
+    let mut mirror = state.follow(object, Some(&first.cursor)).with_empty_batches();
+    let empty = tokio::time::timeout(HANG, mirror.next()).await??;
+    assert!(!first.after_gap && empty.after_gap && empty.values.is_empty());
+    let script = r#"holdfast state follow o --after "$0" --empty-batches -o jsonl | head -1"#;
+    let line =
+        String::from_utf8(shell(&cluster)?.args(["-c", script, &first.cursor]).output()?.stdout)?;
+    assert!(line.contains(r#""after_gap":true"#) && line.contains(r#""items":[]"#), "{line}");
+
+    state.set(object, "new", "1").await?;
+    assert!(!mirror.next().await?.after_gap);
+    let plain = state.follow(object, Some(&first.cursor)).next().await?;
+    assert!(plain.after_gap && plain.values.contains_key("new"));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_lacks_the_writes_of_its_reader_or_warns() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let state = cluster.client().state();
+    let object = state.get_object_id("o", "cli").await?;
+    // Two pages, and 9 MB of JSON, in which each of these bytes takes six.
+    let row = |nth| Row::Value { object, name: format!("{nth}"), bytes: vec![1; 1400] };
+    for rows in Vec::from_iter((0..=1100).map(row)).chunks(500) {
+        state.import(rows.to_vec()).await?;
+    }
+    let reader = "read -r _; holdfast state set o z 1 >/dev/null; grep -c '^{.*}$'";
+    // The limit is in blocks of 512 bytes, so the file takes only its first part.
+    for (setting, warnings) in [("true", 0), ("export TMPDIR=missing", 1), ("ulimit -f 10000", 1)] {
+        let script = format!("{setting}; holdfast state list o -o jsonl | {{ {reader}; }}");
+        let ended = shell(&cluster)?.args(["-c", &script]).output()?;
+        let said = String::from_utf8(ended.stderr)?;
+        assert_eq!(said.matches("warning: cannot write").count(), warnings, "{setting}: {said}");
+        // From the second run on, the list has the reader's key.
+        assert_eq!(String::from_utf8(ended.stdout)?, format!("{}\n", 1100 + warnings), "{setting}");
+    }
     cluster.finish().await
 }
 

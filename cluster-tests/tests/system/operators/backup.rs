@@ -65,7 +65,12 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
     let options = LockOptions { ttl: LONG_TTL, ..Default::default() };
     let held = client.locks().hold("nightly", &options).await?;
     ensure!(cluster.json("status")?["last_backup_unix_ms"].is_null());
+    let fence = cluster.json("changesource claim docs --as a")?["fence"].clone();
+    let fenced = format!("state add docs n --fence docs:{}", fence.as_str().unwrap_or_default());
     let taken = cluster.json("backup @/file --verify")?;
+    cluster.json("changesource release docs")?;
+    let said = cluster.ok("restore @/file --data-dir @/trial")?;
+    ensure!(said.contains("Claims without a lease are data"), "{said}");
     ensure!(cluster.dir().join("file").metadata()?.permissions().mode() & 0o777 == 0o600);
     let is_shown =
         async || cluster.run("status").ok()?.stdout.contains("last backup").then_some(());
@@ -89,6 +94,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         cluster.kill(0);
         ensure!(cluster.run("state get poller last --namespace other")?.stdout == "17\n");
         ensure!(cluster.json("stm get alice")?["value"] == "100");
+        cluster.json(&fenced)?;
         ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
         // This client was connected before the restore, and switches to the restored cluster by itself.
         ensure!(client.locks().list().await?.len() == 1);
