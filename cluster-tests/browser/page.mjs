@@ -72,7 +72,26 @@ const tests = {
     await shows(page, "Healthy");
     await until("the title", async () => (await page.title()) === "Healthy · Holdfast");
     await inspect(page, "healthy");
-    await page.screenshot({ path: "status-page.png", fullPage: true, clip: { x: 0, y: 0, width: 1280, height: 1060 } });
+  },
+
+  async "after a failover, the first screen has the owner, the standby and that failover"() {
+    const run = (line) => holdfast([...line.split(" "), "--name", "tour"]);
+    const { nodes } = JSON.parse(run("up --base-port 0 --masters 2 -o json"));
+    try {
+      for (const line of ["local failover", "up", "backup tour.backup"]) run(line);
+      const page = await open(`http://${nodes[0].endpoint}/`, { viewport: { width: 1280, height: 800 } });
+      const row = page.locator("#sources tbody tr", { hasText: /master-b.*master-a.*ago, from master-a/s });
+      const { y, height } = await row.boundingBox();
+      report("lower edge of the first change source", `${Math.round(y + height)} px`);
+      assert.ok(y + height < 800);
+      await page.screenshot({ path: "status-page.png", clip: { x: 0, y: 0, width: 1280, height: 720 } });
+      run("local stop master-a");
+      await page.locator("#inactive summary").click();
+      await page.getByText("no standby").waitFor();
+      await inspect(page, "no-standby");
+    } finally {
+      run("down");
+    }
   },
 
   async "names appear as typed"() {
@@ -160,7 +179,7 @@ const tests = {
     for (const [fault, why] of [
       [answer(502, "text/html", "<h1>Bad Gateway</h1>"), /HTTP 502/],
       [answer(200, "text/html", "<h1>Sign in</h1>"), /not the status page/],
-      [answer(200, "text/html", copy.slice(0, copy.indexOf("Alarms"))), /not the status page/],
+      [answer(200, "text/html", copy.slice(0, copy.indexOf("alarms-title"))), /not the status page/],
       [answer(502, "text/plain", "no node answered\nhelp"), /no node answered$/],
       [answer(200, "text/html", copy), /cache/],
     ]) {

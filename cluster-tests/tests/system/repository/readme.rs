@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Output;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections};
+use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections, wait_for};
 
 use crate::support::docs;
 
@@ -19,6 +19,7 @@ impl Scratch {
         let mut user = User::new()?;
         user.env = slow_elections();
         Ended::of(user.command("ln").arg("-s").arg(root().join("scripts")), HANG)?.ok()?;
+        Ended::of(user.command("mkdir").arg("target"), HANG)?.ok()?;
         Ok(Scratch(user))
     }
 
@@ -66,10 +67,21 @@ fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
 }
 
 // A test runs the README's code blocks, so the README cannot go out of date.
-#[test]
-fn its_commands_do_what_it_says() -> anyhow::Result<()> {
+#[tokio::test(flavor = "multi_thread")]
+async fn its_commands_do_what_it_says() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    block("Try it", "sh")?.iter().try_for_each(|line| scratch.follow(line))
+    let lines = block("Try it", "sh")?;
+    let (down, tour) = lines.split_last().context("a last line")?;
+    tour.iter().try_for_each(|line| scratch.follow(line))?;
+    let nodes = scratch.0.json("ps")?;
+    let node = nodes["nodes"][0]["endpoint"].as_str().context("an endpoint")?;
+    wait_for("a status page without a warning", HANG, async || {
+        let page = scratch.run(&format!("curl -sS --noproxy '*' http://{node}/")).ok()?.stdout;
+        let page = String::from_utf8_lossy(&page);
+        (page.contains("No alarms") && !page.contains("mark warn")).then_some(())
+    })
+    .await?;
+    scratch.follow(down)
 }
 
 #[test]

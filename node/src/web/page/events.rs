@@ -6,6 +6,7 @@ use holdfast_machine::grouped;
 use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
 
+use super::inventory::Source;
 use super::text::{Clock, Shown as _};
 use crate::monitoring::words::{ago, fine, human, node_name};
 
@@ -17,6 +18,14 @@ pub(super) struct Line {
     pub(super) at: Clock,
     pub(super) ago: String,
     pub(super) parts: Vec<Part>,
+}
+
+/// When a change source last went to another master.
+pub(super) struct LastFailover {
+    pub(super) ago: String,
+    pub(super) from: String,
+    /// For example "took 1.9 s".
+    pub(super) details: String,
 }
 
 /// A part of a sentence.
@@ -38,6 +47,35 @@ pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> 
         Some(Line { key: format!("{event:?}").row_key(), at, ago, parts })
     };
     events.iter().filter_map(line).collect()
+}
+
+/// Finds a source in the events of its namespace, which come newest first. An event names only its first source. The
+/// others are known by their fences, which are the revisions of their grants.
+pub(super) fn last_failover(
+    events: &[&Event],
+    source: &Source,
+    now: Duration,
+) -> Option<LastFailover> {
+    events.iter().find_map(|event| {
+        let Some(What::FailOver(moved)) = &event.what else { return None };
+        let is_granted = source
+            .fence
+            .is_some_and(|it| (moved.first_revision..=moved.last_revision).contains(&it))
+            && source
+                .report
+                .master
+                .as_ref()
+                .is_some_and(|it| moved.to_others || moved.to.contains(it));
+        (is_granted || moved.first_source == source.report.name).then(|| LastFailover {
+            ago: ago(event.at_unix_ms, now),
+            from: moved.from.clone(),
+            details: format!(
+                "{} {}",
+                if moved.planned { "handed over in" } else { "took" },
+                took(moved.took_ms)
+            ),
+        })
+    })
 }
 
 fn sentence(what: &What) -> Vec<Part> {

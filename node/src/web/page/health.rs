@@ -1,4 +1,4 @@
-//! The upper part of the page: the verdict, the findings, the nodes and their links.
+//! The cluster's part of the page: the verdict, the findings, the nodes and their links.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -29,6 +29,7 @@ pub(super) const PARTIES_MAX: usize = 5;
 pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Instant)>);
 
 pub(super) struct Inventory {
+    pub(super) namespace: String,
     pub(super) read_at: Instant,
     pub(super) sites: Vec<Site>,
     pub(super) warnings: Vec<Warning>,
@@ -48,6 +49,8 @@ pub(super) struct Source {
     /// The first masters that wait for this source. `waiting` is the total number of waiters.
     pub(super) waiters: Vec<String>,
     pub(super) waiting: usize,
+    /// Whether the owner has a lease, and nobody waits. Buildbot's sites have their own warning for that.
+    pub(super) lacks_standby: bool,
     /// The searchable text, in lower case.
     pub(super) words: String,
 }
@@ -108,7 +111,15 @@ impl Inventory {
         });
         let mut locks = reader.locks()?;
         locks.sort_by_key(|lock| (lock.holding > 0, Reverse(lock.waiting)));
-        Ok(Inventory { read_at, sites, warnings, masters, sources, locks })
+        Ok(Inventory {
+            namespace: namespace.to_owned(),
+            read_at,
+            sites,
+            warnings,
+            masters,
+            sources,
+            locks,
+        })
     }
 }
 
@@ -124,18 +135,20 @@ impl Reader<'_> {
         let reports = stored::sources(self.state, self.namespace, masters, &records, None)?;
         let records: BTreeMap<&str, &ChangeSource> =
             records.iter().map(|record| (&*record.name, record)).collect();
-        let by_lease: BTreeMap<u64, &String> =
-            masters.iter().filter_map(|master| Some((master.lease?, &master.name))).collect();
+        let by_lease: BTreeMap<u64, &MasterReport> =
+            masters.iter().filter_map(|master| Some((master.lease?, master))).collect();
         let describe = |report: SourceReport| {
             let record = records.get(&*report.name).filter(|_| !report.is_shared);
             let leases = record.map(|it| changesources::waiting(self.state, self.namespace, it.id));
             let leases = leases.transpose()?.unwrap_or_default();
-            let waiters = leases.iter().filter_map(|lease| by_lease.get(lease).copied());
+            let waiters = leases.iter().filter_map(|lease| Some(&by_lease.get(lease)?.name));
+            let owner = record.and_then(|it| by_lease.get(&it.claimant.as_ref()?.lease?));
             let group = record.and_then(|record| record.group.clone());
             Ok(Source {
                 fence: record.and_then(|record| Some(record.claimant.as_ref()?.token)),
                 waiters: waiters.take(PARTIES_MAX).cloned().collect(),
                 waiting: leases.len(),
+                lacks_standby: leases.is_empty() && owner.is_some_and(|it| !it.has_status()),
                 words: words([&report.name].into_iter().chain(&report.master).chain(&group)),
                 group,
                 report,

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use holdfast_machine::locks::{self, CAPACITY_MAX, Party, Slots};
 use holdfast_machine::{grouped, masters};
+use holdfast_proto::peer::Event;
 
+use super::events::{self, LastFailover};
 use super::inventory::{Inventory, Lock, PARTIES_MAX, Source, is_down};
 use super::query::{List, Paged, Query};
 use crate::grpc::call::NAMESPACE_DEFAULT;
@@ -20,6 +22,8 @@ pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
 pub(super) const SEARCH_WORDS_MAX: usize = 8;
 /// If the cached lists are older than this (one refresh interval), the page shows their age.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
+/// The state of a master that has stopped, and that no site misses.
+const INACTIVE: &str = "inactive";
 
 /// The page's namespace selector: the namespace being viewed, and links to choose another.
 pub(super) struct Namespaces {
@@ -73,6 +77,7 @@ pub(super) struct MasterRow<'a> {
 pub(super) struct SourceRow<'a> {
     pub(super) source: &'a Source,
     pub(super) waiters: Names<'a>,
+    pub(super) failover: Option<LastFailover>,
     pub(super) last_poll: Option<String>,
     pub(super) is_overdue: bool,
     pub(super) lacks_owner: bool,
@@ -139,8 +144,14 @@ impl Namespaces {
 
 impl<'a> Lists<'a> {
     /// Filters and paginates `inventory` as `query` asks. `now` is the wall clock, as the time since 1970.
-    pub(super) fn new(inventory: &'a Inventory, query: &Query, now: Duration) -> Lists<'a> {
-        let Inventory { read_at, sites, warnings, masters, sources, locks } = inventory;
+    pub(super) fn new(
+        inventory: &'a Inventory,
+        events: &[Event],
+        query: &Query,
+        now: Duration,
+    ) -> Lists<'a> {
+        let Inventory { namespace, read_at, sites, warnings, masters, sources, locks } = inventory;
+        let events = Vec::from_iter(events.iter().filter(|it| it.namespace == *namespace));
         let search = query.search.to_lowercase();
         let wanted: Vec<&str> = search.split_whitespace().take(SEARCH_WORDS_MAX).collect();
         let is_found = |words: &str| wanted.iter().all(|word| words.contains(word));
@@ -156,7 +167,7 @@ impl<'a> Lists<'a> {
                 MasterRow::new(master, report, sites, query, now)
             }),
             sources: query.page(List::Sources, sources.iter().filter(is_shown), |it| {
-                SourceRow::new(it, sites, now)
+                SourceRow::new(it, sites, &events, now)
             }),
             locks: query.page(List::Locks, found_locks, |lock| LockRow::new(lock, now)),
             masters_alive: masters.iter().filter(|(master, _)| master.lease.is_some()).count(),
@@ -179,6 +190,15 @@ impl<'a> Lists<'a> {
             age: Some(read_at.elapsed()).filter(|age| *age > UNTOLD_AGE_MAX).map(human),
         }
     }
+
+    pub(super) fn has_failovers(&self) -> bool {
+        self.sources.rows.iter().any(|row| row.failover.is_some())
+    }
+
+    /// This page's masters: those that are shown, and the inactive ones, which come last and are folded.
+    pub(super) fn split_masters(&self) -> (&[MasterRow<'a>], &[MasterRow<'a>]) {
+        self.masters.rows.split_at(self.masters.rows.partition_point(|row| row.state != INACTIVE))
+    }
 }
 
 impl<'a> MasterRow<'a> {
@@ -197,7 +217,7 @@ impl<'a> MasterRow<'a> {
             },
             (None, _) if is_down(sites, &master.name) => ("down", "bad"),
             (None, true) => ("active", "plain"),
-            (None, false) => ("inactive", "off"),
+            (None, false) => (INACTIVE, "off"),
         };
         let lease = match (master.lease, master.last_active_ms) {
             (Some(_), _) => format!("{} left", human(Duration::from_millis(master.remaining_ms))),
@@ -226,10 +246,11 @@ impl<'a> MasterRow<'a> {
 }
 
 impl<'a> SourceRow<'a> {
-    fn new(source: &'a Source, sites: &[Site], now: Duration) -> SourceRow<'a> {
+    fn new(source: &'a Source, sites: &[Site], events: &[&Event], now: Duration) -> SourceRow<'a> {
         SourceRow {
             source,
             waiters: Names::new(&source.waiters, source.waiting),
+            failover: events::last_failover(events, source, now),
             last_poll: text::last_poll(&source.report, now),
             lacks_owner: site::lacks_owner(sites, &source.report),
             is_overdue: source.report.overdue_since_unix_ms().is_some(),

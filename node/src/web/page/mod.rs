@@ -132,7 +132,7 @@ impl Viewer {
         events.retain(|event| event.namespace.is_empty() || self.may_list(&event.namespace));
         let page = Status {
             health: Health::new(&facts),
-            lists: inventory.as_deref().map(|it| Lists::new(it, query, now)),
+            lists: inventory.as_deref().map(|it| Lists::new(it, &events, query, now)),
             events: events::lines(&events, &namespaces.chosen, now),
             sizes,
             namespaces,

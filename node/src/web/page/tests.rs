@@ -174,7 +174,7 @@ impl Site {
         let inventory = Inventory::read(&self.state, &namespaces.chosen).unwrap();
         let page = Status {
             health: Health::new(&self.facts),
-            lists: Some(Lists::new(&inventory, &query, NOW)),
+            lists: Some(Lists::new(&inventory, &self.events, &query, NOW)),
             events: events::lines(&self.events, &namespaces.chosen, NOW),
             sizes: Sizes::read(&self.state, |_| true).unwrap(),
             namespaces,
@@ -216,15 +216,14 @@ fn a_healthy_cluster_is_shown_in_order() {
     let texts = [
         "Seen by n1 at 2023-11-14 22:13:20 UTC",
         "Healthy at 2023-11-14 22:13:20 UTC One more node can fail. Leader n2 term 7 Voters sound 3 of 3",
-        "Last backup 3 h ago",
-        "No alarms",
-        "n2 leader sound",
-        "to n3 n1 0.3 ms 0.3 ms n2",
-        "a alive 6.8 s left 1 change source b alive 6.8 s left nothing",
+        "No alarms Last backup 3 h ago",
         "1 of 2 owned",
-        &format!("svn unowned git a {} b Locks", git.claimant.unwrap().token),
+        &format!("svn unowned git a {} b Masters", git.claimant.unwrap().token),
+        "a alive 6.8 s left 1 change source b alive 6.8 s left nothing",
         "deploy make on pc for 3 min · fence",
         "· pid 9 cron on pc for 3 min · pid 9",
+        "n2 leader sound",
+        "to n3 n1 0.3 ms 0.3 ms n2",
         "12 s ago Fail-over: 1,200 change sources went from b to a, 1.9 s after",
         "in namespace ci",
     ];
@@ -317,8 +316,8 @@ fn a_site_with_one_database_is_shown_from_its_records() {
     site.store(POLL_CLASS, "svn", "poll", &json!({ "finished_at": NOW.as_secs() - 12 }));
     let texts = [
         "git gets no new changes: its poll on b has run for 12 min (limit 10 min) on that master, end",
-        "2 change sources all shared claims of a, 3 min ago",
         "svn unowned 12 s ago git b never&ensp; overdue docs b",
+        "2 change sources all shared claims of a, 3 min ago",
     ];
     assert!(!site.says("", &texts).contains("No alarms"));
 }
@@ -345,13 +344,51 @@ fn roles_a_drain_and_a_dead_master_are_shown() {
         "no master runs 1 change source: git",
         "1 master down: &#60;i&#62;",
         "no other master can take over from b",
+        "0 of 1 owned",
+        "git unowned cvs not configured",
         "a draining for 3 min, waits for 1 build: &#60;i&#62; #7 on w draining",
         "b active",
         "&#60;i&#62; down",
-        "0 of 1 owned",
-        "git unowned cvs not configured",
     ];
     assert!(!site.says("", &texts).contains("No alarms"));
+}
+
+#[test]
+fn a_source_shows_its_standbys_and_its_last_failover() {
+    let mut site = Site::new();
+    let leases = [site.master("a"), site.master("b")];
+    site.source("docs", &leases[..1]);
+    site.source("git", &leases);
+    site.source("svn", &leases);
+    let fence = |id| {
+        changesources::get(&site.state, "default", id).unwrap().unwrap().claimant.unwrap().token
+    };
+    let what = Some(What::FailOver(FailOver {
+        from: "<i>".to_owned(),
+        to: vec!["a".to_owned()],
+        first_source: "docs".to_owned(),
+        first_revision: fence(1),
+        last_revision: fence(2),
+        took_ms: 1_900,
+        ..FailOver::default()
+    }));
+    site.events.push(Event { at_unix_ms: NOW_MS - 12_000, namespace: namespace(), what });
+    let last = "12 s ago, from &#60;i&#62; took 1.9 s";
+    site.says("", &[&format!("no standby {last} git a"), &format!("b {last} svn a"), "b Masters"]);
+    site.events[0].namespace = "other".to_owned();
+    assert!(!site.says("", &[]).contains("Last fail-over"));
+}
+
+#[test]
+fn empty_boxes_are_omitted_and_inactive_masters_folded() {
+    let mut site = Site::new();
+    assert_eq!(site.html("").matches("class=\"panel").count(), 2, "only nodes and links");
+    site.master("b");
+    site.apply(Command::Masters(masters::Command::FindId {
+        namespace: namespace(),
+        name: "a".to_owned(),
+    }));
+    site.says("", &["b alive", "1 inactive", "a inactive"]);
 }
 
 #[test]
