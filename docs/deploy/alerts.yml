@@ -1,5 +1,6 @@
 # Alert rules for Prometheus; ../reference/metrics.md explains them.
 # Scrape all nodes of a cluster in one job, whose name begins with "holdfast".
+# If a target has a label such as "namespace", Prometheus renames the node's own to "exported_namespace".
 groups:
   - name: holdfast-cluster
     rules:
@@ -24,7 +25,7 @@ groups:
       - alert: HoldfastMemberSilent
         expr: |
           max by (job, node) (
-            holdfast_member_state{state="silent"}
+            label_replace(holdfast_member_state{state="silent"}, "node", "$1", "exported_node", "(.+)")
             unless on (job, instance) holdfast_cluster_verdict{verdict="no-quorum"} == 1
           ) == 1
         for: 1m
@@ -36,7 +37,7 @@ groups:
       - alert: HoldfastMemberNotReady
         expr: |
           max by (job, node) (
-            holdfast_member_state{state="not-ready"}
+            label_replace(holdfast_member_state{state="not-ready"}, "node", "$1", "exported_node", "(.+)")
             unless on (job, instance) holdfast_cluster_verdict{verdict="no-quorum"} == 1
           ) == 1
         for: 10m
@@ -70,7 +71,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The round trip from {{ $labels.instance }} to n{{ $labels.node }} is above the supported 300 ms.
+          summary: The round trip from {{ $labels.instance }} to n{{ or $labels.exported_node $labels.node }} is above the supported 300 ms.
           help: Check the network and the load of both machines.
 
       # A rolling restart moves the lead up to once for each node.
@@ -105,7 +106,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} raises the alarm {{ $labels.name }}."
+          summary: "{{ $labels.instance }} raises the alarm {{ or $labels.exported_name $labels.name }}."
           help: Run holdfast doctor for the remedy.
 
       - alert: HoldfastDiskNearFloor
@@ -148,16 +149,23 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log."
           help: Check the program that reads the standard error of the node.
 
-  # A change source counts after an hour under leases, so short jobs and claims by hand raise nothing.
+  # A change source counts only after a long time under leases, so short jobs and claims by hand raise nothing.
   - name: holdfast-changesources
     interval: 1m
     rules:
       # Only ready nodes count, because the others may have an old state.
       - record: changesource:waiters
-        expr: max by (job, namespace, changesource) (holdfast_changesource_waiters and on (job, instance) holdfast_ready == 1)
+        expr: |
+          max by (job, namespace, exported_namespace, changesource) (
+            holdfast_changesource_waiters and on (job, instance) holdfast_ready == 1
+          )
 
       - record: changesource:owner
-        expr: max by (job, namespace, changesource, kind) (holdfast_changesource_owner and on (job, instance) holdfast_ready == 1)
+        expr: |
+          max by (job, namespace, exported_namespace, changesource, kind) (
+            label_replace(holdfast_changesource_owner, "kind", "$1", "exported_kind", "(.+)")
+            and on (job, instance) holdfast_ready == 1
+          )
 
       # Leased for 55 of the last 60 minutes, which allows for failovers. The mark stays while the source has no owner.
       - record: changesource:expects_owner
@@ -177,7 +185,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No master owns {{ $labels.changesource }} in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: No master owns {{ $labels.changesource }} in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Start a master, or read its log. If the source is retired, run holdfast changesource remove NAME.
 
       - alert: HoldfastSourceNoStandby
@@ -188,39 +196,58 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.changesource }} has lost its last standby in namespace {{ $labels.namespace }} of {{ $labels.job }}."
+          summary: "{{ $labels.changesource }} has lost its last standby in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}."
           help: Run holdfast master list, and start the master that is down.
+
+      # This counts scrapes, because a job that runs every minute can own its source at each evaluation.
+      - record: changesource:mostly_leased
+        expr: |
+          group by (job, namespace, exported_namespace, changesource) (
+            count_over_time(holdfast_changesource_fence[30m]) / count_over_time(holdfast_changesource_waiters[30m]) > 0.9
+            and on (job, instance) holdfast_ready == 1
+          )
+
+      # A rolling restart grants a source up to once for each master. Periodic jobs leave theirs free in between.
+      - alert: HoldfastSourceFlapping
+        expr: |
+          max by (job, namespace, exported_namespace, changesource) (changes(holdfast_changesource_fence[30m])) > 4
+          and count_over_time(changesource:mostly_leased[1d]) >= 15
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.changesource }} keeps losing its owner in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}."
+          help: Read the log of a master. Its command may crash, or fail its check, on every machine.
 
   # ../buildbot/monitoring.md says what to do. Only ready nodes count, because the others may have an old state.
   - name: holdfast-buildbot
     rules:
       - alert: HoldfastBuildbotNoMaster
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_masters_active == 0
             and on (job, instance) holdfast_ready == 1
           )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Buildbot has no active master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: Buildbot has no active master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Start a master. If the site is retired, run holdfast master forget --down.
 
       - alert: HoldfastBuildbotStalled
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_stalls > 0
             and on (job, instance) holdfast_ready == 1
           )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A scheduler, the distributor or a reporter stands still in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: A scheduler, the distributor or a reporter stands still in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status for its master. Read that master's twistd.log, and restart it.
 
       - alert: HoldfastBuildbotNoSpare
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_spares == 0
             and holdfast_buildbot_masters_active > 0
             and on (job, instance) holdfast_ready == 1
@@ -228,12 +255,12 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Buildbot has no second master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: Buildbot has no second master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status, and start the master that is down.
 
       - alert: HoldfastBuildbotUnowned
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_changesources_unowned + holdfast_buildbot_schedulers_unowned > 0
             and holdfast_buildbot_masters_active > 0
             and on (job, instance) holdfast_ready == 1
@@ -241,29 +268,29 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A change source or scheduler runs on no master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: A change source or scheduler runs on no master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status for its name, and start a master that configures it.
 
       - alert: HoldfastBuildbotPollOverdue
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_polls_overdue > 0
             and on (job, instance) holdfast_ready == 1
           )
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A poll hangs in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: A poll hangs in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status for its master, and end the command that hangs there.
 
       - alert: HoldfastBuildbotSkippedChange
         expr: |
-          max by (job, namespace, site) (
+          max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_skipped_changes > 0
             and on (job, instance) holdfast_ready == 1
           )
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A scheduler has skipped a change in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: A scheduler has skipped a change in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Fix the error in twistd.log, then run python -m holdfast.buildbot.admin retry.

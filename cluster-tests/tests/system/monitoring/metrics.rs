@@ -312,5 +312,9 @@ async fn change_sources_have_samples_up_to_a_limit() -> anyhow::Result<()> {
     ensure!(at_limit.len() == 1000 + 2, "{} samples", at_limit.len());
     cluster.ok("changesource claim beyond --as hand")?;
     ensure!(samples().await? == at_limit, "the newest source of the largest namespace is left out");
+    let claimed = cluster.ok("changesource claim app --as daemon --ttl 1h --namespace small")?;
+    let fence: f64 = claimed.split_whitespace().last().context("a fence")?.parse()?;
+    let name = r#"holdfast_changesource_fence{namespace="small",changesource="app"}"#;
+    assert_eq!(samples().await?.get(name), Some(&fence));
     cluster.finish().await
 }

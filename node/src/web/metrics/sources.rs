@@ -1,4 +1,4 @@
-//! Metrics of single change sources: the owner, and the length of the queue.
+//! Metrics of single change sources: the owner, its fence, and the length of the queue.
 //!
 //! Invariant: ownership does not decide which sources have samples. Otherwise a source could vanish with its last
 //! master, just when an alert needs it.
@@ -13,14 +13,14 @@ use holdfast_machine::{Fault, State, masters};
 use super::page::Page;
 use crate::monitoring::plugin::stored;
 
-/// Maximum number of change sources with samples. Each costs Prometheus two series for each node.
+/// Maximum number of change sources with samples. Each costs Prometheus up to three series for each node.
 const SOURCES_MAX: usize = 1000;
 
 pub(super) struct Source {
     namespace: String,
     name: String,
-    /// The owner's name, and its [`kind`].
-    owner: Option<(String, &'static str)>,
+    /// The owner's name, its [`kind`], and its fence.
+    owner: Option<(String, &'static str, u64)>,
     waiters: usize,
 }
 
@@ -40,7 +40,7 @@ pub(super) fn read(state: &State) -> Result<Vec<Source>, Fault> {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(new) => *new.insert(kind(state, namespace, &owner)?),
             };
-            Ok::<_, Fault>((owner.master_name, kind))
+            Ok::<_, Fault>((owner.master_name, kind, owner.token))
         });
         found.push(Source {
             namespace: namespace.clone(),
@@ -56,10 +56,15 @@ pub(super) fn write(sources: &[Source], page: &mut Page<'_>) -> fmt::Result {
     let labels =
         |it: &Source| [("namespace", it.namespace.clone()), ("changesource", it.name.clone())];
     let owners = sources.iter().filter_map(|source| {
-        let ((master, kind), [namespace, name]) = (source.owner.clone()?, labels(source));
+        let ((master, kind, _), [namespace, name]) = (source.owner.clone()?, labels(source));
         Some(([namespace, name, ("master", master), ("kind", kind.to_owned())], 1))
     });
     page.gauge_by("changesource_owner", "1 for the master that owns a change source", owners)?;
+    let fences = sources.iter().filter_map(|source| match source.owner {
+        Some((_, "leased", fence)) => Some((labels(source), fence)),
+        _ => None,
+    });
+    page.gauge_by("changesource_fence", "Fencing token of a leased change source", fences)?;
     let waiters = sources.iter().map(|source| (labels(source), source.waiters as u64));
     page.gauge_by("changesource_waiters", "Masters that wait for a change source", waiters)
 }

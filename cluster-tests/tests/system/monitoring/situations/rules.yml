@@ -98,3 +98,49 @@ tests:
         eval_time: 26h
         exp_samples:
           - {labels: '{changesource="dead", alertname="HoldfastSourceUnowned"}', value: 1}
+
+  # Sources that are granted again and again. The daemon of "crashing" has worked, and now dies soon after each start.
+  - interval: 30s
+    input_series:
+      - {series: holdfast_ready, values: 1x120}
+      - {series: 'holdfast_changesource_waiters{changesource="rotating"}', values: 0x120}
+      - {series: 'holdfast_changesource_fence{changesource="rotating"}', values: 1x79 2x3 3x3 4x3 5x3 6x24}
+      - {series: 'holdfast_changesource_waiters{changesource="never-worked"}', values: 0x120}
+      - {series: 'holdfast_changesource_fence{changesource="never-worked"}', values: 1+1x120}
+      - {series: 'holdfast_changesource_waiters{changesource="crashing"}', values: 0x120}
+      - {series: 'holdfast_changesource_fence{changesource="crashing"}', values: 1x59 2 stale _x6 3 stale _x6 4 stale _x6 5 stale _x6 6 stale _x6 7 stale _x6 8 stale _x6}
+      # These raise nothing.
+      - {series: 'holdfast_changesource_waiters{changesource="restarted"}', values: 0x120}
+      - {series: 'holdfast_changesource_fence{changesource="restarted"}', values: 1x79 2x3 3x3 4x3 5x28}
+      - {series: 'holdfast_changesource_waiters{changesource="periodic"}', values: 0x120}
+      - {series: 'holdfast_changesource_fence{changesource="periodic"}', values: 1x7 stale _ 2x7 stale _ 3x7 stale _ 4x7 stale _ 5x7 stale _ 6x7 stale _ 7x7 stale _ 8x7 stale _ 9x7 stale _ 10x7 stale _ 11x7 stale _ 12x7 stale _}
+    promql_expr_test:
+      - expr: count by (changesource, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 58m
+        exp_samples:
+          - {labels: '{changesource="rotating", alertname="HoldfastSourceFlapping"}', value: 1}
+          - {labels: '{changesource="never-worked", alertname="HoldfastSourceFlapping"}', value: 1}
+          - {labels: '{changesource="crashing", alertname="HoldfastSourceFlapping"}', value: 1}
+
+  # The target has labels with the names of ours.
+  - interval: 1m
+    input_series:
+      - {series: 'holdfast_ready{namespace="pods"}', values: 1x80}
+      - {series: 'holdfast_changesource_waiters{namespace="pods", exported_namespace="prod", changesource="app"}', values: 0x80}
+      - {series: 'holdfast_changesource_owner{namespace="pods", exported_namespace="prod", changesource="app", kind="leased"}', values: 1x69 stale}
+      - {series: 'holdfast_changesource_waiters{namespace="pods", exported_namespace="staging", changesource="app"}', values: 0x80}
+      - {series: 'holdfast_changesource_owner{namespace="pods", exported_namespace="staging", changesource="app", kind="leased"}', values: 1x80}
+      - {series: 'holdfast_changesource_waiters{namespace="test", changesource="app", kind="vm"}', values: 0x80}
+      - {series: 'holdfast_changesource_owner{namespace="test", changesource="app", kind="vm", exported_kind="leased"}', values: 1x69 stale}
+      - {series: 'holdfast_buildbot_stalls{namespace="pods", exported_namespace="ci", site="rome", exported_site="1"}', values: 1x80}
+      - {series: 'holdfast_buildbot_stalls{namespace="pods", exported_namespace="ci", site="rome", exported_site="2"}', values: 1x80}
+      - {series: 'holdfast_member_state{instance="a", node="host-a", exported_node="3", state="silent"}', values: 1x80}
+      - {series: 'holdfast_member_state{instance="b", node="host-b", exported_node="3", state="silent"}', values: 1x80}
+    promql_expr_test:
+      - expr: count by (alertname, exported_namespace, node) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples:
+          - {labels: '{alertname="HoldfastSourceUnowned", exported_namespace="prod"}', value: 1}
+          - {labels: '{alertname="HoldfastSourceUnowned"}', value: 1}
+          - {labels: '{alertname="HoldfastBuildbotStalled", exported_namespace="ci"}', value: 2}
+          - {labels: '{alertname="HoldfastMemberSilent", node="3"}', value: 1}
