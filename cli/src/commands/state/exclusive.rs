@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 
-use super::value::{VALUE_BYTES_MAX, check_value, too_large, without_newline};
+use super::value::{Newline, VALUE_BYTES_MAX, check_value, too_large};
 use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome};
 use crate::words::{human, parse_duration};
@@ -55,9 +55,10 @@ pub(crate) async fn create(
     command: &str,
     args: &ExclusiveArgs,
     raw: bool,
+    newline: Newline,
 ) -> Outcome<Created> {
     let options = ExclusiveOptions { ttl: args.ttl, wait: args.wait };
-    let create = |creator| make(command, creator, raw);
+    let create = |creator| make(command, creator, raw, newline);
     let lost = match state.create_exclusive(object, key, options, create).await {
         Ok(created) => return Ok(created),
         Err(ExclusiveError::Waited(wait)) => return Err(waited(key, wait)),
@@ -82,7 +83,12 @@ fn waited(key: &str, wait: Duration) -> Failure {
 }
 
 /// Runs the command and returns its output. Ends the command early if `creator` loses the right to create the value.
-async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unmade> {
+async fn make(
+    command: &str,
+    creator: Creator,
+    raw: bool,
+    newline: Newline,
+) -> Result<Vec<u8>, Unmade> {
     let mut child = Command::new("sh")
         .args(["-c", command])
         .env("HOLDFAST_TOKEN", creator.token().to_string())
@@ -108,7 +114,7 @@ async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unm
     if !status.success() {
         return Err(failed(format!("the command failed: {command}"), status.to_string()));
     }
-    let bytes = without_newline(bytes);
+    let bytes = newline.strip(bytes);
     check_value(&bytes, raw).map_err(Unmade::Failed)?;
     Ok(bytes)
 }

@@ -1,21 +1,49 @@
 //! Reads and checks a value from the command line or stdin, for `state` and `stm`.
 
+use clap::Args;
 use serde::de::IgnoredAny;
 
 use crate::files::{Input, input};
-use crate::output::{Code, Failure, Outcome, bytes_line};
+use crate::output::{Code, Failure, Format, Outcome, Output, bytes_line};
 
 /// Maximum number of a value's bytes shown in a table.
 const SHOWN_MAX: usize = 60;
 /// The hint for storing a value that is not JSON.
-const RAW: &str = "--raw stores any bytes as they are";
+const RAW: &str = "--raw stores any bytes";
 /// Maximum size of a value, in bytes.
 pub(super) const VALUE_BYTES_MAX: u64 = 1 << 20;
 
+/// How a value is read or printed. By default it is a line, as `echo` writes it and `read` expects it.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct Newline {
+    /// Pass the value byte for byte: drop no final newline from input, and add none to output
+    #[arg(long)]
+    exact: bool,
+}
+
+impl Newline {
+    pub(super) fn strip(self, mut bytes: Vec<u8>) -> Vec<u8> {
+        bytes.pop_if(|last| !self.exact && *last == b'\n');
+        bytes
+    }
+
+    pub(crate) fn answer(
+        self,
+        output: Output,
+        value: &[u8],
+        json: impl FnOnce() -> serde_json::Value,
+    ) {
+        match self.exact && output.format == Format::Text {
+            true => output.bytes(value),
+            false => output.answer_verbatim(value, json),
+        }
+    }
+}
+
 /// Reads a value given on the command line. `-` means stdin.
-pub(crate) fn read_value(text: &str, raw: bool) -> Outcome<Vec<u8>> {
+pub(crate) fn read_value(text: &str, raw: bool, newline: Newline) -> Outcome<Vec<u8>> {
     let bytes = match text {
-        "-" => read_stdin()?,
+        "-" => newline.strip(read_stdin()?),
         text => text.as_bytes().to_vec(),
     };
     check_value(&bytes, raw)?;
@@ -29,16 +57,9 @@ pub(crate) fn check_value(bytes: &[u8], raw: bool) -> Outcome<()> {
 
 fn read_stdin() -> Outcome<Vec<u8>> {
     match Input::stdin()?.bytes(VALUE_BYTES_MAX + 1) {
-        Ok(bytes) => Ok(without_newline(bytes)),
         Err(failure) if failure.code == Code::BadRequest => Err(too_large("the value on stdin")),
-        Err(failure) => Err(failure),
+        read => read,
     }
-}
-
-/// Strips the trailing newline that a shell's `echo` adds.
-pub(super) fn without_newline(mut bytes: Vec<u8>) -> Vec<u8> {
-    bytes.pop_if(|last| *last == b'\n');
-    bytes
 }
 
 /// The error for a value that was too large to read completely.
@@ -87,11 +108,14 @@ mod tests {
 
     #[test]
     fn values_are_json_unless_told_otherwise() {
-        assert_eq!(read_value("{\"a\": [1, 2]}", false).unwrap(), b"{\"a\": [1, 2]}");
-        let failure = read_value("hello", false).unwrap_err();
+        assert_eq!(
+            read_value("{\"a\": [1, 2]}", false, Newline::default()).unwrap(),
+            b"{\"a\": [1, 2]}"
+        );
+        let failure = read_value("hello", false, Newline::default()).unwrap_err();
         assert_eq!(failure.code, Code::NotJson);
         assert!(failure.help.unwrap().contains("'\"hello\"'"));
-        assert_eq!(read_value("NaN", true).unwrap(), b"NaN");
+        assert_eq!(read_value("NaN", true, Newline::default()).unwrap(), b"NaN");
     }
 
     /// A string with invalid UTF-8 is not JSON, because no reader could parse it.
@@ -100,7 +124,7 @@ mod tests {
         let failure = check_value(b"\"\xff\"", false).unwrap_err();
         assert_eq!(failure.code, Code::NotJson);
         assert_eq!(failure.cause.unwrap(), "byte 2 (0xff) is not UTF-8");
-        assert!(failure.help.unwrap().ends_with("--raw stores any bytes as they are"));
+        assert!(failure.help.unwrap().ends_with("--raw stores any bytes"));
         assert!(check_value(b"\"\xff\"", true).is_ok());
         let failure = check_value("\u{feff}1".as_bytes(), false).unwrap_err();
         assert!(failure.cause.unwrap().contains("byte-order mark"));

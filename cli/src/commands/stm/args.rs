@@ -6,6 +6,7 @@ use holdfast_client::stm::Key;
 use super::key::parse_key;
 use crate::cluster::{CallArgs, ReadArgs};
 use crate::commands::fence::FenceArgs;
+use crate::commands::state::value::Newline;
 
 #[derive(Debug, Args)]
 pub(crate) struct StmArgs {
@@ -17,13 +18,15 @@ pub(crate) struct StmArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StmVerb {
-    /// Print the value of a variable; exit 1 if it does not exist
+    /// Print the value of a variable and a newline; exit 1 if it does not exist
     Get {
         /// The key, as plain text or a Python literal: balance, 7, '7', ('account', 7)
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
         #[command(flatten)]
         read: ReadArgs,
+        #[command(flatten)]
+        newline: Newline,
     },
     /// Write a variable; exit 1 if --if-version does not match
     #[command(visible_alias = "set")]
@@ -31,7 +34,7 @@ pub(crate) enum StmVerb {
         /// The key, as plain text or a Python literal
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
-        /// JSON text, stored byte for byte; - reads stdin
+        /// JSON text; - reads stdin, and drops one final newline
         #[arg(allow_negative_numbers = true)]
         value: String,
         /// Write only if the variable has this version; 0 means that it must not exist
@@ -40,6 +43,8 @@ pub(crate) enum StmVerb {
         /// Type of the value; bytes and pickle are not checked
         #[arg(long, value_enum, default_value = "json")]
         codec: CodecName,
+        #[command(flatten)]
+        newline: Newline,
         #[command(flatten)]
         fence: FenceArgs,
     },

@@ -16,7 +16,7 @@ use holdfast_client::{WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
-use super::state::value::{check_json, read_value, shown};
+use super::state::value::{Newline, check_json, read_value, shown};
 use super::watch;
 use crate::cluster::Connection;
 use crate::files::Input;
@@ -44,9 +44,11 @@ pub(crate) async fn run(args: &StmArgs, output: Output) -> Outcome<Exit> {
 
 async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> Outcome<Exit> {
     match verb {
-        StmVerb::Get { key, read } => get(&connection.reading(read.local), key, output).await,
-        StmVerb::Put { key, value, if_version, codec, fence } => {
-            let content = content(&read_value(value, true)?, *codec)?;
+        StmVerb::Get { key, read, newline } => {
+            get(&connection.reading(read.local), key, *newline, output).await
+        }
+        StmVerb::Put { key, value, if_version, codec, fence, newline } => {
+            let content = content(&read_value(value, true, *newline)?, *codec)?;
             let plan = expecting(key, *if_version).put(key.clone(), content);
             put(connection, fence, key, plan, output).await
         }
@@ -73,13 +75,18 @@ async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> O
     }
 }
 
-async fn get(connection: &Connection, key: &Key, output: Output) -> Outcome<Exit> {
+async fn get(
+    connection: &Connection,
+    key: &Key,
+    newline: Newline,
+    output: Output,
+) -> Outcome<Exit> {
     let snapshot = connection.call(connection.client.stm().read([key.clone()])).await?;
     let found = snapshot.variables.into_iter().next();
     let Some(variable) = found.filter(|variable| variable.version > 0) else {
         return Err(absent(key));
     };
-    output.answer_verbatim(variable.content.as_ref().map_or(&[][..], Content::bytes), || {
+    newline.answer(output, variable.content.as_ref().map_or(&[][..], Content::bytes), || {
         row_at(&variable, snapshot.revision)
     });
     Ok(Exit::Done)
@@ -292,7 +299,7 @@ fn prefix_of(key: Option<&Key>) -> Outcome<Prefix> {
 fn content(value: &[u8], codec: CodecName) -> Outcome<Content> {
     let codec = match codec {
         CodecName::Json => {
-            check_json(value, "--codec bytes stores any bytes as they are")?;
+            check_json(value, "--codec bytes stores any bytes")?;
             Codec::Json
         }
         CodecName::Bytes => Codec::Bytes,
