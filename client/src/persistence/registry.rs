@@ -33,6 +33,9 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// [`Error::UnknownScheme`] if the scheme is not registered; the error lists the known schemes. [`Error::BadUri`] if
 /// the URI is invalid.
 pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
+    if is_endpoints(uri) {
+        tracing::warn!("{uri} names a local directory; for a cluster, write holdfast://{uri}");
+    }
     let uri = Uri::parse(uri)?;
     let constructors = CONSTRUCTORS.read().unwrap_or_else(PoisonError::into_inner);
     let Some(constructor) = constructors.get(&uri.scheme).cloned() else {
@@ -46,6 +49,15 @@ pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     // Release the lock first, because a constructor may itself call `make_store`.
     drop(constructors);
     constructor(&uri)
+}
+
+/// Whether a path looks like `HOST:PORT[,HOST:PORT…][/NAMESPACE]`.
+fn is_endpoints(path: &str) -> bool {
+    let has_port =
+        |it: &str| it.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let first = path.split([',', '/']).next().unwrap_or_default();
+    // An IPv6 address has colons within its brackets.
+    first.rsplit(']').next().is_some_and(has_port)
 }
 
 /// Registers the constructor that [`make_store`] uses for a scheme. Replaces any earlier constructor for that scheme.
@@ -88,6 +100,12 @@ mod tests {
         for uri in ["file://host/a", "file://", "file:///a?x=1"] {
             assert!(matches!(error(uri), Error::BadUri { .. }), "{uri}");
         }
+    }
+
+    #[test]
+    fn endpoints_are_told_from_paths() {
+        assert!(["a:7480,b:7490", "[::1]:7480/jobs"].into_iter().all(is_endpoints));
+        assert!(!["./a:7480", "holdfast://a:7480", "run-12:30:00"].into_iter().any(is_endpoints));
     }
 
     // guarantee: stores-from-uris

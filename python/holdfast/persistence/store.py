@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import abc
 import builtins
+import re
+import warnings
 from typing import Any, Callable
 
 from holdfast.persistence.errors import BadUri, UnknownScheme
@@ -11,6 +13,8 @@ from holdfast.persistence.persistable import Persistable
 from holdfast.persistence.uri import Uri, is_scheme
 
 __all__ = ["Persistable", "Store", "make_store", "register"]
+
+_ENDPOINT = re.compile(r"(\[[^/]+\]|[^/:,]+):\d{1,5}($|[,/])")
 
 
 class Store(abc.ABC):
@@ -98,6 +102,11 @@ def make_store(uri: str | Uri, *args: Any, **kwargs: Any) -> Store:
             unknown arguments, but a misspelt ``allow`` would allow everything.
     """
     parsed = uri if isinstance(uri, Uri) else Uri.parse(str(uri))
+    if _ENDPOINT.match(parsed.text):
+        warnings.warn(
+            f"{parsed} names a local directory; for a cluster, write holdfast://{parsed}",
+            stacklevel=2,
+        )
     constructor = _constructors.get(parsed.scheme)
     if constructor is None:
         raise UnknownScheme(parsed.scheme, parsed.text, _constructors)

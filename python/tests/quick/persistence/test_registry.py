@@ -104,3 +104,11 @@ def test_class_of_a_user_hands_its_url_on():
     assert str(make_store("test+handed://x/y").url) == "test+handed://x/y"
     assert Own("test+handed://x/y").url == Uri.parse("test+handed://x/y")
     assert Own().url is None
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("endpoints", ["127.0.0.1:7480,127.0.0.1:7490", "[::1]:7480/jobs"])
+def test_endpoints_without_a_scheme_are_a_directory_with_a_warning(endpoints):
+    with pytest.warns(UserWarning, match="write holdfast://"):
+        assert isinstance(make_store(endpoints), FilesystemStore)
+    assert isinstance(make_store(f"./{endpoints}"), FilesystemStore)
