@@ -125,9 +125,9 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// Makes the next attempt wait while the newest one's request of this size is leaving.
+    /// Makes the next attempt wait while the newest one's request of this size is leaving, unless the call is small.
     pub(crate) fn note_request(&mut self, bytes: usize) {
-        if let Some(newest) = self.in_flight.last_mut() {
+        if let Some(newest) = self.in_flight.last_mut().filter(|_| self.class.is_none()) {
             newest.request = Some(locked(&newest.endpoint.traffic).queue(bytes));
         }
     }
@@ -314,9 +314,7 @@ mod tests {
             let (mut hedge, node) =
                 (Hedge::new(&latencies, class, ms(1000), ms(30_000)), endpoint());
             hedge.sent_to(&node, now);
-            if class.is_none() {
-                hedge.note_request(1 << 20);
-            }
+            hedge.note_request(1 << 20);
             locked(&node.traffic).note_sent(1 << 20, now + ms(2000));
             locked(&node.traffic).receiving_at = Some(now + ms(3000));
             assert_eq!(hedge.due(), Some(now + ms(wait)));
