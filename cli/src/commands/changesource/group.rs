@@ -81,6 +81,14 @@ fn group_json(group: &str, members: &[&ChangeSource]) -> Value {
 
 async fn join(connection: &Connection, name: &str, group: &str, output: Output) -> Outcome<()> {
     let sources = connection.client.change_sources();
+    // Look first, because a join that the cluster refuses would leave a new change source behind.
+    let owned = connection.call(sources.list(Some(true), None)).await?;
+    if let Some(members) = by_group(&owned).get(group)
+        && owned.iter().all(|source| source.name != name)
+    {
+        let failure = Failure::new(Code::InUse, format!("the group {group} is owned"));
+        return Err(named(members[0], failure.field("reason", "CHANGE_SOURCE_IN_USE")));
+    }
     let id = connection.call(sources.find_id(name)).await?;
     let changed = match connection.call(sources.set_group(id, Some(group))).await {
         Ok(changed) => changed,
