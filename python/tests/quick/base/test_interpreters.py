@@ -26,7 +26,7 @@ import re, sys
 for module, pattern in {OPTIONAL}.items():
     for name in filter(re.compile(pattern).match, dir(__import__(module))):
         delattr(sys.modules[module], name)
-del sys.modules["selectors"]
+sys.modules.pop("selectors", None)
 
 import holdfast.aio, holdfast.persistence, holdfast.stm
 with holdfast.Client(sys.argv[1], namespace=sys.argv[2], deadline={HANG}) as client:
