@@ -5,6 +5,7 @@ groups:
   - name: holdfast-cluster
     rules:
       - alert: HoldfastDown
+        # Fires when no node answers Prometheus.
         expr: max by (job) (up{job=~"holdfast.*"}) == 0
         for: 30s
         labels: {severity: critical}
@@ -14,6 +15,7 @@ groups:
 
       # One node that is cut off also finds no quorum, so all nodes must agree.
       - alert: HoldfastNoQuorum
+        # Fires when no node that answers finds a quorum.
         expr: min by (job) (holdfast_cluster_verdict{verdict="no-quorum"}) == 1
         for: 30s
         labels: {severity: critical}
@@ -23,6 +25,7 @@ groups:
 
       # A node without a quorum sees the others as silent, so its view does not count here.
       - alert: HoldfastMemberSilent
+        # Fires when a member does not answer the leader, also if it was the leader before.
         expr: |
           max by (job, node) (
             label_replace(holdfast_member_state{state="silent"}, "node", "$1", "exported_node", "(.+)")
@@ -35,6 +38,7 @@ groups:
           help: Start the node, or check the network to its peer port.
 
       - alert: HoldfastMemberNotReady
+        # Fires when a member answers, but has not caught up or cannot reach the leader.
         expr: |
           max by (job, node) (
             label_replace(holdfast_member_state{state="not-ready"}, "node", "$1", "exported_node", "(.+)")
@@ -47,6 +51,7 @@ groups:
           help: Read /readyz and the log of that node.
 
       - alert: HoldfastNoSpare
+        # Fires when one failure can stop writes, which is always so with one or two voters.
         expr: |
           max by (job) (
             holdfast_cluster_can_lose
@@ -59,6 +64,7 @@ groups:
           help: Stop no node. Mend what holdfast doctor finds, or join nodes until there are three.
 
       - alert: HoldfastLinkBroken
+        # Fires when one node cannot reach another, although the leader reaches both.
         expr: max by (job, from, to) (holdfast_cluster_broken_link) == 1
         for: 1m
         labels: {severity: warning}
@@ -67,6 +73,7 @@ groups:
           help: Check firewalls and routes. These two nodes cannot elect a leader together.
 
       - alert: HoldfastLinkTooLong
+        # Fires when a round trip between nodes is above 330 ms.
         expr: holdfast_link_round_trip_seconds > 0.33
         for: 10m
         labels: {severity: warning}
@@ -76,6 +83,7 @@ groups:
 
       # A rolling restart moves the lead up to once for each node.
       - alert: HoldfastFrequentLeaderChanges
+        # Fires when the leader has changed more than six times in 15 minutes.
         expr: max by (job) (increase(holdfast_raft_leader_changes_total[15m])) > 6
         for: 1m
         labels: {severity: warning}
@@ -84,6 +92,7 @@ groups:
           help: Run holdfast doctor, and look for slow disks, overloaded machines and failing links.
 
       - alert: HoldfastBackupMissing
+        # Fires when there is no backup, or the last one is older than 26 hours.
         expr: time() - max by (job) (holdfast_last_backup_timestamp_seconds) > 26 * 3600
         for: 15m
         labels: {severity: warning}
@@ -94,6 +103,7 @@ groups:
   - name: holdfast-node
     rules:
       - alert: HoldfastScrapeFailing
+        # Fires when a node does not answer Prometheus.
         expr: up{job=~"holdfast.*"} == 0
         for: 2m
         labels: {severity: warning}
@@ -102,6 +112,7 @@ groups:
           help: Start the node. If it runs, check the way to its client port.
 
       - alert: HoldfastAlarm
+        # Fires when a node raises an alarm, such as `quota-near`.
         expr: holdfast_alarm == 1
         for: 1m
         labels: {severity: warning}
@@ -110,6 +121,7 @@ groups:
           help: Run holdfast doctor for the remedy.
 
       - alert: HoldfastDiskNearFloor
+        # Fires when a disk has less than twice `--disk-floor-bytes` free.
         expr: holdfast_disk_free_bytes < 2 * holdfast_disk_floor_bytes
         for: 5m
         labels: {severity: warning}
@@ -118,6 +130,7 @@ groups:
           help: Free disk space, before the cluster refuses new data.
 
       - alert: HoldfastSlowSyncs
+        # Fires when the 99th percentile of a node's log syncs is above 100 ms.
         expr: histogram_quantile(0.99, rate(holdfast_log_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
@@ -126,6 +139,7 @@ groups:
           help: Give the data directory a faster disk, or one that no other program keeps busy.
 
       - alert: HoldfastUnknownOutcomes
+        # Fires when a write at a node has ended with an unknown outcome in the last 5 minutes.
         expr: increase(holdfast_writes_total{outcome="unknown"}[5m]) > 0
         for: 10m
         labels: {severity: warning}
@@ -134,6 +148,7 @@ groups:
           help: Run holdfast doctor, and compare the clients' timeouts with the duration of writes.
 
       - alert: HoldfastOverloaded
+        # Fires when a node has refused a call as `OVERLOADED` in the last 5 minutes.
         expr: increase(holdfast_refusals_total{reason="OVERLOADED"}[5m]) > 0
         for: 10m
         labels: {severity: warning}
@@ -142,6 +157,7 @@ groups:
           help: See holdfast help overloaded.
 
       - alert: HoldfastLogLinesDropped
+        # Fires when a node has dropped lines of its log in the last 5 minutes.
         expr: increase(holdfast_log_lines_dropped_total[5m]) > 0
         for: 1m
         labels: {severity: warning}
@@ -181,6 +197,7 @@ groups:
         expr: changesource:expects_owner and count_over_time((changesource:waiters > 0)[1h:1m]) >= 55
 
       - alert: HoldfastSourceUnowned
+        # Fires when a change source has lost its owner, and no master has taken over.
         expr: changesource:expects_owner and changesource:waiters unless ignoring (kind) changesource:owner
         for: 2m
         labels: {severity: critical}
@@ -189,6 +206,7 @@ groups:
           help: Start a master, or read its log. If the source is retired, run holdfast changesource remove NAME.
 
       - alert: HoldfastSourceNoStandby
+        # Fires when a change source has an owner, but has lost its last standby.
         expr: |
           changesource:waiters == 0
           and last_over_time(changesource:expects_standby[1d])
@@ -209,6 +227,7 @@ groups:
 
       # A rolling restart grants a source up to once for each master. Periodic jobs leave theirs free in between.
       - alert: HoldfastSourceFlapping
+        # Fires when a change source has been granted five times or more in 30 minutes.
         expr: |
           max by (job, namespace, exported_namespace, changesource) (changes(holdfast_changesource_fence[30m])) > 4
           and count_over_time(changesource:mostly_leased[1d]) >= 15
@@ -222,6 +241,7 @@ groups:
   - name: holdfast-buildbot
     rules:
       - alert: HoldfastBuildbotNoMaster
+        # Fires when a site has no active master.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_masters_active == 0
@@ -234,6 +254,7 @@ groups:
           help: Start a master. If the site is retired, run holdfast master forget --down.
 
       - alert: HoldfastBuildbotStalled
+        # Fires when a scheduler, the distributor or a reporter has had work for five minutes, and has done none of it.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_stalls > 0
@@ -246,6 +267,7 @@ groups:
           help: Run holdfast status for its master. Read that master's twistd.log, and restart it.
 
       - alert: HoldfastBuildbotNoSpare
+        # Fires when a site has an active master, but no second one.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_spares == 0
@@ -259,6 +281,7 @@ groups:
           help: Run holdfast status, and start the master that is down.
 
       - alert: HoldfastBuildbotUnowned
+        # Fires when a configured change source or scheduler runs on no master.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_changesources_unowned + holdfast_buildbot_schedulers_unowned > 0
@@ -272,6 +295,7 @@ groups:
           help: Run holdfast status for its name, and start a master that configures it.
 
       - alert: HoldfastBuildbotPollOverdue
+        # Fires when a poll has run for longer than its limit.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_polls_overdue > 0
@@ -284,6 +308,7 @@ groups:
           help: Run holdfast status for its master, and end the command that hangs there.
 
       - alert: HoldfastBuildbotSkippedChange
+        # Fires when a scheduler has skipped a change, because its own code failed.
         expr: |
           max by (job, namespace, exported_namespace, site, exported_site) (
             holdfast_buildbot_skipped_changes > 0

@@ -3,6 +3,7 @@ groups:
   - name: holdfast-site
     rules:
       - alert: HoldfastSiteNoPrimary
+        # Fires when the database has no primary.
         expr: max by (job) (patroni_primary{job=~"site-patroni.*"}) == 0
         for: 1m
         labels: {severity: critical}
@@ -11,6 +12,7 @@ groups:
           help: Run holdfast-site check.
 
       - alert: HoldfastSiteReplicaFailed
+        # Fires when a replica does not follow the primary, or its Patroni does not answer Prometheus.
         expr: |
           (patroni_primary{job=~"site-patroni.*"} == 0 unless patroni_postgres_streaming == 1)
           or up{job=~"site-patroni.*"} == 0
@@ -21,6 +23,7 @@ groups:
           help: Run holdfast-site check, and read journalctl -u patroni there.
 
       - alert: HoldfastSiteMasterDown
+        # Fires when a master does not answer a proxy.
         expr: |
           max by (job, server) (
             haproxy_server_status{job=~"site-proxy.*", proxy="requests", state="DOWN"}
@@ -32,6 +35,7 @@ groups:
           help: Read its twistd.log, and run holdfast-site up there.
 
       - alert: HoldfastSiteAddressAtRisk
+        # Fires when keepalived is down on a machine, or not exactly one machine has the floating address.
         expr: max by (job) (holdfast_site_problems{check="address"}) > 0
         for: 5m
         labels: {severity: warning}
@@ -40,6 +44,7 @@ groups:
           help: Run holdfast-site check.
 
       - alert: HoldfastSiteNoWorkers
+        # Fires when fewer workers are connected than `workers_min`.
         expr: max by (job) (holdfast_site_problems{check="workers"}) > 0
         for: 5m
         labels: {severity: critical}
@@ -48,6 +53,7 @@ groups:
           help: Read the log of a worker.
 
       - alert: HoldfastSiteNoBuilds
+        # Fires when requests wait for a connected worker, and no build has run for `idle_minutes_max`.
         expr: max by (job) (holdfast_site_problems{check="builds"}) > 0
         for: 2m
         labels: {severity: critical}
@@ -56,6 +62,7 @@ groups:
           help: Run holdfast status, and read the active master's twistd.log.
 
       - alert: HoldfastSiteBackupOld
+        # Fires when the newest backup is older than 26 hours.
         expr: max by (job) (holdfast_site_problems{check="backup"}) > 0
         for: 1h
         labels: {severity: warning}
@@ -64,6 +71,7 @@ groups:
           help: Run holdfast-site backup, and read journalctl -u holdfast-site-backup.
 
       - alert: HoldfastSiteAtRisk
+        # Fires when `holdfast-site check` finds any other problem, such as a disk with less than 10% free, or a certificate in its last week.
         expr: max by (job, check) (holdfast_site_problems{check!~"address|workers|builds|backup"}) > 0
         for: 15m
         labels: {severity: warning}
@@ -72,6 +80,7 @@ groups:
           help: Run holdfast-site check.
 
       - alert: HoldfastSiteNotChecked
+        # Fires when a machine has no result of `holdfast-site check` from the last five minutes.
         expr: |
           up{job=~"site-machine.*"}
           unless on (job, instance) time() - holdfast_site_check_timestamp_seconds < 300

@@ -16,10 +16,14 @@ def code(text: str, language: str = "text") -> str:
     return f"```{language}\n{text}\n```"
 
 
+def anchor(heading: str) -> str:
+    """The anchor of a heading, without its ``#``."""
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
 def link(heading: str, text: str = "") -> str:
     """A link to a heading of the same page."""
-    anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
-    return f"[{text or heading}](#{anchor})"
+    return f"[{text or heading}](#{anchor(heading)})"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
