@@ -1,4 +1,4 @@
-"""A healthy pair beside one stock master and beside 0.5.0; see docs/reference/performance.md."""
+"""A healthy pair beside one stock master and beside 0.5.0; see docs/buildbot/performance.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bounds the shared layout's cost beside stock Buildbot; see docs/reference/performance.md.
+"""Bounds the shared layout's cost beside stock Buildbot; see docs/buildbot/performance.md.
 
 One master on PostgreSQL runs the same builds alternately with and without the plug-in.
 """
