@@ -1,6 +1,6 @@
 """Follows the values of one state object, through outages and lost history.
 
-A follower lists the values that are newer than its position, sorts them by revision, and then
+A ``Follower`` lists the values that are newer than its position, sorts them by revision, and then
 watches from the revision of that list. It lists again whenever the watch ends as compacted.
 
 Invariants:
@@ -76,8 +76,8 @@ class Follower:
     """An object's present values in the order of their revisions, and then each change.
 
     If no node has the history of a gap, only the latest value of each key arrives. A delete in such
-    a gap arrives only if this follower has seen the key. The follower keeps those keys in memory,
-    and while it catches up from a list, all values that it has yet to deliver.
+    a gap arrives only if this ``Follower`` has seen the key. It keeps those keys in memory, and
+    while it catches up from a list, all values that it has yet to deliver.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Follower:
         """Waits for the next batch, through any outage. Only one call at a time.
 
         Raises:
-            OtherCluster: the cursor or this follower belongs to another cluster, as after a
+            OtherCluster: the cursor or this ``Follower`` belongs to another cluster, as after a
                 restore. Start again without a cursor.
             BadRequest: the cursor is malformed, or not one of this object.
             NotFound: the object does not exist, or was removed.

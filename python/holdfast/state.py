@@ -152,7 +152,7 @@ class State:
     def follow(
         self, object_id: int, after: str | None = None, *, empty_batches: bool = False
     ) -> Follower:
-        """Returns a follower of an object's values, which connects when it is first read.
+        """Returns a ``Follower`` of an object's values, which connects when it is first read.
 
         Args:
             object_id: the id of the object.
