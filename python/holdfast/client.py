@@ -63,6 +63,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_ASYNC_WORK = "work is asynchronous; use holdfast.aio or holdfast.twisted"
+
 
 def blocking(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
@@ -527,13 +529,16 @@ class Standby(Facade[_standby.Standby]):
             RuntimeError: this standby is already running.
         """
         if inspect.iscoroutinefunction(work):
-            raise TypeError("work is a coroutine function; use holdfast.aio or holdfast.twisted")
+            raise TypeError(_ASYNC_WORK)
         with self._core.running(work) as run:
             try:
                 while turn := waiting.run(run.next_turn):
                     with run.judging(turn):
                         run.admit(turn)
                         run.result = work(Turn(turn))
+                        if inspect.iscoroutine(made := run.result):
+                            made.close()
+                            raise TypeError(_ASYNC_WORK)
                 return run.result
             finally:
                 waiting.finish(run.leave())

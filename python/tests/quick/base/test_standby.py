@@ -328,6 +328,7 @@ async def test_wrong_arguments_are_named(own, client):
         (lambda: own.standby("s", "m").run(None), "work is None"),
         (lambda: own.standby("s", "m").run(id), "define it with `async def`"),
         (lambda: client.standby("s", "m").run(got), "use holdfast.aio"),
+        (lambda: client.standby("s", "m").run(lambda turn: got(turn)), "use holdfast.aio"),
     ]:
         with pytest.raises(TypeError, match=message):
             await got(call())
