@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::limits;
 use crate::commands::guarded::{Check, Rules, Timing, parse_wait};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::parse_duration;
@@ -69,7 +70,7 @@ pub(crate) struct ClaimArgs {
 
 impl ClaimArgs {
     /// Returns the change source and the command, which may be empty. A single word after `--` is the change source,
-    /// unless one was named before it.
+    /// unless one was named before it. Fails for flags that do not fit together, or that the cluster would refuse.
     pub(super) fn operands(&self) -> Outcome<(&str, &[OsString])> {
         let usage = |what: &str| {
             Failure::new(Code::Usage, what)
@@ -88,6 +89,9 @@ impl ClaimArgs {
         if command.is_empty() && self.check.is_some() {
             return Err(usage("--check needs a command"));
         }
+        let Timing { ttl, grace } = self.timing();
+        limits::check_lease(ttl, grace)?;
+        limits::check_name("--as", &self.master)?;
         Ok((name, command))
     }
 

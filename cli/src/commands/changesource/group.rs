@@ -9,6 +9,7 @@ use holdfast_client::ChangeSource;
 use serde_json::{Value, json};
 
 use super::claim::{claim_text, claimant_json, find, owner_cells};
+use super::limits;
 use crate::cluster::{Connection, ReadArgs};
 use crate::output::{Code, Failure, Outcome, Output, Table, shell};
 
@@ -80,6 +81,7 @@ fn group_json(group: &str, members: &[&ChangeSource]) -> Value {
 }
 
 async fn join(connection: &Connection, name: &str, group: &str, output: Output) -> Outcome<()> {
+    limits::check_name("the group's name", group)?;
     let sources = connection.client.change_sources();
     // Look first, because a join that the cluster refuses would leave a new change source behind.
     let owned = connection.call(sources.list(Some(true), None)).await?;

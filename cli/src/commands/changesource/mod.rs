@@ -5,6 +5,7 @@ mod claim_args;
 mod group;
 mod hand_over;
 mod holder;
+mod limits;
 mod list;
 mod move_progress;
 pub(super) mod waiters;
