@@ -15,7 +15,8 @@
 //! 8. `raft`: consensus, and the connections to other nodes
 //! 9. `security`, `monitoring`: keys, tokens and the audit log; alarms, events and findings
 //! 10. `store`: the data directory, the log and the state on disk
-//! 11. `runtime`, `config`: tasks, timers and clocks; the settings of a node
+//! 11. `liveness`: pure decisions on progress and readiness, and their timers
+//! 12. `runtime`, `config`: tasks, timers and clocks; the settings of a node
 //!
 //! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve`, `sim` and
 //! `raft::network` use tonic. Other layers use tokio's channels and sockets, but only `runtime` uses `tokio::spawn`
@@ -40,6 +41,7 @@ pub mod config;
 pub mod fuzz;
 #[cfg(not(feature = "sim"))]
 mod grpc;
+mod liveness;
 mod monitoring;
 mod raft;
 #[cfg(not(feature = "sim"))]

@@ -92,15 +92,7 @@ pub(crate) async fn keep(
         Some(pattern) => pattern
             .cuts()
             .for_each(|(from, to)| cuts.loss.cut(world, nodes[from], nodes[to], random)),
-        None => {
-            let majority = majority(nodes, &voters, random);
-            cut_around(&majority, cuts.loss, world, random);
-            // A bare majority cannot write while one of its disks hangs.
-            let recovered = majority.iter().map(|id| world.disk_recovers_at(*id)).max();
-            if let Some(left) = recovered.and_then(|at| at.checked_sub(sim::now())) {
-                sim::sleep(left).await;
-            }
-        }
+        None => cut_around(&majority(nodes, &voters, random), cuts.loss, world, random),
     }
     // A narrow link shows only once a large message has blocked a connection, which then has to time out.
     let outage_max = outage_max(plan.round_trip_max) * if cuts.loss == Loss::All { 1 } else { 2 };
@@ -153,7 +145,7 @@ async fn reach(
 }
 
 /// Waits until the nodes have measured their links, and all follow one leader.
-async fn settled_leader(world: &World, random: &mut SmallRng) -> Result<u64, String> {
+pub(crate) async fn settled_leader(world: &World, random: &mut SmallRng) -> Result<u64, String> {
     sim::sleep(Duration::from_millis(random.random_range(2000..3000))).await;
     let follows = |id, leader| {
         world.lead(id).is_some_and(|lead| lead.leader == Some(leader))

@@ -168,7 +168,7 @@ pub struct Ended {
 /// The time in which links stayed cut, while a majority was connected.
 #[derive(Clone, Debug, Default)]
 pub struct UnderCuts {
-    /// When the links were cut, or later, when the majority's disks had recovered from their faults.
+    /// When the links were cut.
     pub began: Duration,
     /// When they were healed.
     pub ended: Duration,
@@ -182,6 +182,57 @@ pub struct UnderCuts {
     pub outage_max: Duration,
     /// How long a watch may take to reach an acknowledged write.
     pub watch_max: Duration,
+}
+
+/// The time in which disks and links stayed slow.
+#[derive(Clone, Debug, Default)]
+pub struct UnderSlowness {
+    /// When the faults began.
+    pub began: Duration,
+    /// When the upset was over.
+    pub upset: Duration,
+    /// When the faults ended.
+    pub ended: Duration,
+    /// The nodes that ran until then, with disks that finished their syncs.
+    pub sound: BTreeSet<u64>,
+    /// How long writes may pause; `None` if the sound nodes are no majority.
+    pub pause_max: Option<Duration>,
+    /// How many terms began.
+    pub terms: u64,
+    /// How many terms may begin.
+    pub terms_max: u64,
+    /// The acknowledged writes, in the order of their answers.
+    pub written: Vec<Written>,
+    /// What the nodes said, in order.
+    pub looks: Vec<Look>,
+}
+
+/// An acknowledged write.
+#[derive(Clone, Copy, Debug)]
+pub struct Written {
+    /// The node that took the call.
+    pub node: u64,
+    /// When it was sent.
+    pub sent: Duration,
+    /// When it was answered.
+    pub answered: Duration,
+}
+
+/// What the nodes said about the cluster at one moment.
+#[derive(Clone, Debug)]
+pub struct Look {
+    /// The moment.
+    pub at: Duration,
+    /// The highest index that a running node had applied.
+    pub applied: u64,
+    /// The term of the leader, if it took calls.
+    pub served_term: Option<u64>,
+    /// The nodes that had applied far fewer entries. Their reads wait, so they need not be ready.
+    pub behind: BTreeSet<u64>,
+    /// The nodes that were ready.
+    pub ready: BTreeSet<u64>,
+    /// The nodes whose verdict was healthy or degraded.
+    pub writable: BTreeSet<u64>,
 }
 
 /// Everything that was seen in one run.
@@ -213,6 +264,8 @@ pub struct History {
     pub too_few_copies: BTreeSet<String>,
     /// The writes under lasting cuts, if the plan has such cuts.
     pub under_cuts: Option<UnderCuts>,
+    /// The writes and verdicts under lasting slowness, if the plan has it.
+    pub under_slowness: Option<UnderSlowness>,
     /// How the run ended.
     pub ended: Ended,
 }

@@ -6,12 +6,14 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::{Cuts, Loss, Moment};
+use crate::{Cuts, Loss, Moment, Slowness};
 
 /// Seeds from this number up to [`CUT`] also inject address changes and disk losses.
 pub const MOVING: u64 = 1_000_000;
-/// Seeds from this number on end with lasting cuts.
+/// Seeds from this number up to [`SLOW`] end with lasting cuts.
 pub const CUT: u64 = 2_000_000;
+/// Seeds from this number on have lasting slowness in place of the other faults.
+pub const SLOW: u64 = 3_000_000;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -34,6 +36,8 @@ pub struct Plan {
     pub moves: bool,
     /// Links that are cut after the other faults, and stay cut.
     pub cuts: Option<Cuts>,
+    /// Disks and links that become slow after the other faults, and stay slow.
+    pub slowness: Option<Slowness>,
     /// Whether the clients of all connectors run. They take most of a run's real time.
     pub is_busy: bool,
     /// The probability that a client uses a write timeout shorter than an election.
@@ -67,6 +71,7 @@ impl Plan {
             fault_every: Duration::from_millis(random.random_range(300..3000)),
             moves: (MOVING..CUT).contains(&seed),
             cuts: None,
+            slowness: None,
             is_busy: true,
             gives_up: if random.random_bool(0.5) { 0.1 } else { 0.0 },
             round_trip_max: Duration::from_millis(if seed % 3 == 2 { 300 } else { 0 }),
@@ -75,6 +80,19 @@ impl Plan {
         };
         if seed < CUT {
             return plan;
+        }
+        if seed >= SLOW {
+            let slowness = Slowness::draw(plan.nodes, &mut random);
+            return Plan {
+                lasts: Duration::ZERO,
+                // The bounds of these runs are in true seconds, and for nearby nodes.
+                clocks_are_good: true,
+                round_trip_max: Duration::ZERO,
+                // The clients of all connectors need more bandwidth than a throttled link has.
+                is_busy: !slowness.is_throttled && random.random_bool(0.1),
+                slowness: Some(slowness),
+                ..plan
+            };
         }
         let loss = [Loss::Large, Loss::All, Loss::Mixed, Loss::All][seed as usize % 4];
         let moment = Moment::ALL[random.random_range(0..Moment::ALL.len())];

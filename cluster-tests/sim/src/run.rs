@@ -167,6 +167,10 @@ async fn form_and_run(
         faults.fetch_add(1, Ordering::Relaxed);
         cuts::keep(cuts, plan, &shared, random).await?;
     }
+    if let Some(slowness) = &plan.slowness {
+        faults.fetch_add(1, Ordering::Relaxed);
+        slowness.keep(&shared, random).await?;
+    }
     settle(plan, &shared, random).await?;
     Ok(sim::now())
 }

@@ -100,12 +100,12 @@ impl Witness {
 }
 
 /// Opens a session if there is none. Otherwise writes `bytes` or more, to a namespace that no other client uses.
-fn request(session: Option<u64>, seq: u64, bytes: usize) -> Request {
+pub(crate) fn request(session: Option<u64>, seq: u64, bytes: usize) -> Request {
     let Some(session) = session else {
-        let command = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
+        let command = Command::Session(sessions::Command::Open { idle_ms: 600_000 });
         return Request { origin: None, command };
     };
-    let value = format!("{:bytes$}", sim::now().as_micros()).into_bytes().into();
+    let value = format!("{}{}", sim::now().as_micros(), " ".repeat(bytes)).into_bytes().into();
     let writes = vec![Write::Put { key: b"time".as_slice().into(), codec: Codec::Json, value }];
     let namespace = "witnesses".to_owned();
     let command = Command::Stm(stm::Command { namespace, comparisons: Vec::new(), writes });

@@ -37,7 +37,7 @@ pub struct Router<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Uplink {
     /// The rate, which all receivers share.
-    pub mbit_per_second: u32,
+    pub kbit_per_second: u32,
     /// How long packets may queue for that rate. Further packets are lost.
     pub queue: Duration,
     /// How long each packet then travels.
@@ -78,7 +78,21 @@ impl<'a> Router<'a> {
 
     /// Sends the packets on these paths through an uplink for each sender. Works once.
     pub fn shape(&mut self, paths: &[(u8, u8)], uplink: Uplink) -> anyhow::Result<()> {
-        let (rate, queue) = (uplink.mbit_per_second, uplink.queue.as_millis());
+        self.shape_for(paths, uplink, |from, _| from)
+    }
+
+    /// Like [`Router::shape`], but each receiver has such a link.
+    pub fn shape_inbound(&mut self, paths: &[(u8, u8)], link: Uplink) -> anyhow::Result<()> {
+        self.shape_for(paths, link, |_, to| to)
+    }
+
+    fn shape_for(
+        &mut self,
+        paths: &[(u8, u8)],
+        uplink: Uplink,
+        owner: fn(u8, u8) -> u8,
+    ) -> anyhow::Result<()> {
+        let (rate, queue) = (uplink.kbit_per_second, uplink.queue.as_millis());
         for machine in self.site.machines() {
             let (table, name) = (machine.number(), format!("uplink{}", machine.number()));
             self.relays.spawn(relay(tun(&name)?, uplink.delay));
@@ -87,11 +101,16 @@ impl<'a> Router<'a> {
                  route add default dev {name} table {table}\n"
             ))?;
             self.site.switch.tc(&format!(
-                "qdisc add dev {name} root tbf rate {rate}mbit burst 16kb latency {queue}ms\n"
+                "qdisc add dev {name} root tbf rate {rate}kbit burst 16kb latency {queue}ms\n"
             ))?;
         }
         let rule = |&(from, to): &(u8, u8)| {
-            format!("rule add iif switch from {} to {} lookup {from}\n", address(from), address(to))
+            let table = owner(from, to);
+            format!(
+                "rule add iif switch from {} to {} lookup {table}\n",
+                address(from),
+                address(to)
+            )
         };
         self.site.switch.ip(&paths.iter().map(rule).collect::<String>())
     }

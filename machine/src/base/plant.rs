@@ -54,6 +54,12 @@ pub enum Plant {
     LostQuorumHidden,
     /// Nodes assume that a link which carries small messages also carries large ones.
     LinksNotProbed,
+    /// Timeouts keep their length, however long the work takes.
+    TimeoutsFixed,
+    /// The verdict and readiness ignore how long an entry has waited for its commit.
+    CommitWaitIgnored,
+    /// Entries wait for a new connection, although the connection for small calls works.
+    NothingBorrowed,
 }
 
 thread_local! {

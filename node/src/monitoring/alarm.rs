@@ -17,7 +17,8 @@ pub(crate) const COPY_DAMAGED: &str = "copy-damaged";
 pub(crate) const DIVERGED: &str = "diverged";
 /// Free space on this node's disk is below the setting `disk_floor_bytes`.
 pub(crate) const DISK_LOW: &str = "disk-low";
-/// How the text of [`DISK_LOW`] begins if the free space is unknown.
+/// How the text of an alarm begins if the free space is unknown: [`DISK_SLOW`] if the disk does not answer, and
+/// [`DISK_LOW`] if it answers with an error.
 pub(crate) const DISK_UNREAD: &str = "cannot read the free disk space";
 /// A write has waited for this node's disk for a second or more.
 pub(crate) const DISK_SLOW: &str = "disk-slow";
@@ -41,6 +42,13 @@ impl Alarms {
     pub(crate) fn clear(&self, name: &'static str) {
         if locked(&self.raised).remove(name).is_some() {
             tracing::info!("alarm {name} cleared");
+        }
+    }
+
+    /// Clears an alarm that has several causes, if its text names the one that has ended.
+    pub(crate) fn clear_if(&self, name: &'static str, has_ended: impl Fn(&str) -> bool) {
+        if self.text(name).is_some_and(|text| has_ended(&text)) {
+            self.clear(name);
         }
     }
 

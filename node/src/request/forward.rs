@@ -18,8 +18,8 @@ use super::attempts::SMALL_BYTES_MAX;
 use super::leadership::{Lead, Leader};
 use super::propose::{Attempt, Failed, NotProposed};
 use super::quota::NoRoom;
+use crate::liveness::timers::RESTART_EVERY;
 use crate::monitoring::words::millis;
-use crate::raft::meter::{Meter, RESTART_EVERY};
 use crate::raft::network::{ForwardStream, Link, Peers};
 use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
@@ -218,7 +218,7 @@ fn is_large(request: &[u8]) -> bool {
 async fn open(peers: &Peers, leader: u64, first: &[u8]) -> Result<OpenStream, String> {
     // The shared connection may still work when no new one can be opened.
     if is_large(first)
-        && let Ok(open) = open_on(peers, leader, peers.link(leader).metered(Meter::default())).await
+        && let Ok(open) = open_on(peers, leader, peers.transfer_link(leader)).await
     {
         return Ok(open);
     }

@@ -20,6 +20,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::leadership::{Lead, Leader};
+use crate::liveness::timers::COMMIT_WAIT_MAX;
 use crate::raft::Raft;
 use crate::raft::network::Peers;
 use crate::raft::roster::Roster;
@@ -215,7 +216,8 @@ impl Confirmer {
             Leader::None => false,
             Leader::Me(_) => self.confirm_here(deadline).await,
             Leader::Other(id) => match peers.read_index(id, deadline).await {
-                Ok(index) => self.applied.reach(index, deadline).await.is_some(),
+                // Another round would only ask for a later index, which a lagging node would miss again.
+                Ok(index) => self.applied.reach(index, deadline + COMMIT_WAIT_MAX).await.is_some(),
                 Err(_) => false,
             },
         }

@@ -2,7 +2,7 @@
 //! program is built with that feature.
 //!
 //! The real node runs here: consensus, the peer protocol with its identity checks, the proposer, leadership, expiry,
-//! reads, watches and the state machine. Three layers below the node are replaced:
+//! reads, watches, the verdict, the watch for stalled disks, and the state machine. Three layers below it are replaced:
 //! - `runtime` replaces tokio;
 //! - `transport` replaces sockets and HTTP/2;
 //! - `disk` replaces `store`.

@@ -24,7 +24,7 @@ impl Node {
     }
 
     pub(crate) async fn space_for_peer(&self) -> io::Result<peer::SpaceResponse> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(self.speed_for_peer())
     }
 
     pub(crate) async fn body_for_peer(&self, _: &peer::BodyRequest) -> peer::BodyResponse {

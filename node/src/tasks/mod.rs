@@ -1,6 +1,7 @@
 //! The background tasks of a node. Each is a loop that watches the node or the cluster, and acts on it.
 
 pub(crate) mod announce;
+pub(crate) mod disk_stall;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod disk_watch;
 pub(crate) mod divergence;

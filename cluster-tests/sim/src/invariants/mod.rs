@@ -26,9 +26,11 @@ mod reads_are_fresh;
 mod ready_nodes_serve;
 mod removed_ids_stay_removed;
 mod replicas_agree;
+mod slow_majority_commits;
 mod stored_objects_are_whole;
 mod tenure;
 mod transactions_are_isolated;
+mod verdict_is_true;
 mod watches_catch_up;
 mod watches_complete;
 mod writes_take_effect_once;
@@ -94,8 +96,10 @@ invariants![
     ready_nodes_serve,
     removed_ids_stay_removed,
     replicas_agree,
+    slow_majority_commits,
     stored_objects_are_whole,
     transactions_are_isolated,
+    verdict_is_true,
     watches_catch_up,
     watches_complete,
     writes_take_effect_once,

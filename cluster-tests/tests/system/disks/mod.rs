@@ -15,3 +15,4 @@ mod slow_disk;
 mod space;
 mod stalled_follower;
 mod sync_count;
+mod verdict;

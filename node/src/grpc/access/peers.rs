@@ -10,7 +10,6 @@ use tonic::Status;
 
 use super::link::{self, Link, Pass, Proof};
 use crate::grpc::peer::gate::Gate;
-use crate::grpc::predecode;
 use crate::raft::network::keys;
 use crate::security::audit;
 use crate::store::Network;
@@ -63,7 +62,7 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
         }
         request.extensions_mut().insert(stranger);
     }
-    next.run(predecode::peer_call(request)).await
+    next.run(request).await
 }
 
 impl Stranger {

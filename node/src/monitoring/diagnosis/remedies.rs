@@ -1,6 +1,7 @@
 //! The remedy for each finding.
 
 use super::Member;
+use crate::monitoring::alarm::{DISK_SLOW, DISK_UNREAD};
 
 pub(super) const BACKUP: &str = "run holdfast backup FILE, and have a timer do it daily";
 pub(super) const SETTINGS: &str = "give all nodes the same value, or the cluster behaves differently \
@@ -21,6 +22,10 @@ pub(super) fn link(to: &Member) -> String {
     // A node without space holds back the leader's entries, so calls to it time out.
     if to.has_low_disk() {
         return free_space(&to.name);
+    }
+    // A node whose log hangs holds back its answers.
+    if to.alarm(DISK_SLOW).is_some() {
+        return alarm(&to.name, DISK_SLOW);
     }
     format!(
         "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
@@ -50,6 +55,7 @@ fn free_space(node: &str) -> String {
 /// The remedy for an alarm. `text` begins with the alarm's name.
 pub(super) fn alarm(node: &str, text: &str) -> String {
     match text.split(':').next().unwrap_or_default() {
+        "disk-low" if text.contains(DISK_UNREAD) => format!("check the disk of {node}"),
         "disk-low" => free_space(node),
         "disk-slow" => format!("check the disk of {node}, and {SLOW_DISK}"),
         "quota-near" | "quota-full" => {

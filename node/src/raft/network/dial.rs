@@ -13,19 +13,16 @@ use tokio::net::{TcpSocket, TcpStream};
 pub(super) use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
-use super::{STEP_MAX, deepest_cause, socket};
+use super::{STEP_MAX, deepest_cause, socket, transfer};
+use crate::liveness::timers::{PING_EVERY, PING_MAX};
 use crate::raft::meter::Meter;
 use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::security::{Security, certificates};
 
-/// Ping interval on every connection, even idle ones. A peer that vanishes is noticed after this interval plus the ping
-/// timeout.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
 /// The ping timeout on a connection for transfers, where a ping waits behind all that the path has buffered. The kernel
-/// notices sooner that such a connection stands still.
-const TRANSFER_KEEPALIVE_MAX: Duration = Duration::from_secs(30);
+/// and [`transfer`] notice much sooner that such a connection stands still.
+const TRANSFER_PING_MAX: Duration = Duration::from_secs(3600);
 /// How long a call to a client port waits for a name's first lookup. A resolver gives each of three servers 5 s.
 const LOOKUP_MAX: Duration = Duration::from_secs(15);
 /// HTTP/2 flow-control window, large enough for one whole message in flight.
@@ -73,15 +70,14 @@ impl Dialer {
         if let Err(error) = socket::end_when_still(&stream) {
             tracing::debug!(%error, "only pings will notice that a connection stands still");
         }
+        let moved = meter.map(|meter| transfer::watch(&stream, meter)).transpose()?;
         let (stream, key) = self.secure(stream, None, step).await?;
-        let (stream, keepalive_max) = match meter {
-            Some(meter) => {
-                (metered(stream, move |_, bytes| meter.add(bytes)), TRANSFER_KEEPALIVE_MAX)
-            }
-            None => (stream, KEEPALIVE_MAX),
+        let (stream, keepalive_max) = match moved {
+            Some(moved) => (metered(stream, moved), TRANSFER_PING_MAX),
+            None => (stream, PING_MAX),
         };
         let settings = settings()
-            .http2_keep_alive_interval(KEEPALIVE_EVERY)
+            .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(keepalive_max)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)

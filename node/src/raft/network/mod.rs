@@ -1,6 +1,6 @@
 //! The calling side of the peer protocol: connections to other nodes, and the gRPC calls on them.
 //!
-//! Only `dial` and `socket` use sockets. The simulation replaces them, and runs the other modules unchanged.
+//! Only `dial`, `socket` and `transfer` use sockets. The simulation replaces them, and runs the other modules unchanged.
 
 mod connection;
 mod consensus;
@@ -10,6 +10,8 @@ mod peers;
 pub(crate) mod snapshot;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod socket;
+#[cfg(not(feature = "sim"))]
+mod transfer;
 
 use std::time::Duration;
 

@@ -55,6 +55,11 @@ impl Peers {
         Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
 
+    /// Creates a link for large messages, which borrows the shared link's connection while it cannot connect.
+    pub(crate) fn transfer_link(&self, to: u64) -> Link {
+        self.link(to).metered(self.roster.followed.meter(to)).with_spare(self.shared_link(to))
+    }
+
     /// The link that all small calls to a member share, including votes. openraft asks for a new client at each
     /// election, and reusing this link saves the time to connect.
     pub(crate) fn shared_link(&self, to: u64) -> Link {

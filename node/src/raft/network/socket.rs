@@ -1,18 +1,16 @@
 //! Makes TCP show whether a transfer moves. The socket options are those of tcp(7) and the kernel's ip-sysctl.
 
 use std::io;
-use std::time::Duration;
 
 use rustix::net::sockopt;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
+use crate::liveness::timers::UNACKNOWLEDGED_MAX;
+
 /// How much the kernel queues beyond the bytes in flight. By default that is megabytes: a ping would wait behind them,
 /// and a completed write would say nothing about what the other end has accepted.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
-/// The kernel ends a connection whose other end has acknowledged nothing for this long. That leaves time for a second
-/// connection before a leader gives way.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
 
 /// Keeps the delay of small messages short, also behind large ones.
 pub(crate) fn keep_prompt(stream: &TcpStream) {

@@ -1,37 +1,46 @@
 //! Decides whether a follower has caught up with its leader.
 //!
 //! As in the Raft dissertation, section 4.2.1, a node catches up in rounds. A round ends when the node has applied
-//! everything that was committed when the round began. The node has caught up once a round takes at most `ROUND_MAX`.
+//! everything that was committed when the round began. The node has caught up once a round takes at most `CATCH_UP_MAX`,
+//! plus the time that its disk needs.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
+use crate::liveness::patience::Peak;
+use crate::liveness::timers::{CATCH_UP_MAX, COMMIT_WAIT_MAX};
 use crate::runtime::{self, Instant, locked};
 
-/// A node has caught up if a catch-up round takes at most this long. This allows several round trips to a far node.
-const ROUND_MAX: Duration = Duration::from_secs(2);
 /// If the leader is silent for this long, the measurement of whether this node has caught up starts over.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// What this node knows about the leader's commit index.
 #[derive(Default)]
-pub(crate) struct Lag(Mutex<Option<Rounds>>);
+pub(crate) struct Lag {
+    rounds: Mutex<Option<Rounds>>,
+    syncs: Peak,
+}
 
 #[derive(Clone, Copy)]
 struct Rounds {
     /// The highest commit index received from the leader. `heard` is the time at which a commit index last arrived.
     committed: u64,
     heard: Instant,
-    /// The index that this node must apply to finish the current catch-up round, which started at `began`.
+    /// The index that this node must apply to finish the current catch-up round, and when that is due.
     goal: u64,
-    began: Instant,
-    /// Whether the last catch-up round took at most `ROUND_MAX`.
+    due: Instant,
+    /// Whether the last catch-up round ended in time.
     kept_up: bool,
     /// Since when each append has found this node behind. A silence of the leader does not reset it.
     behind_since: Option<Instant>,
 }
 
 impl Lag {
+    /// `syncs` is the time that this node's log needs for a sync.
+    pub(crate) fn new(syncs: Peak) -> Lag {
+        Lag { rounds: Mutex::default(), syncs }
+    }
+
     /// Records the commit index that the leader sent in an append, and this node's applied index.
     pub(crate) fn heard(&self, committed: u64, applied: u64) {
         self.heard_at(runtime::now(), committed, applied);
@@ -39,10 +48,10 @@ impl Lag {
 
     /// Records that this node is receiving a snapshot that covers the log up to `index`.
     pub(crate) fn awaits_snapshot(&self, index: u64) {
-        let mut rounds = locked(&self.0);
+        let mut rounds = locked(&self.rounds);
         let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
         let behind_since = rounds.and_then(|rounds| rounds.behind_since);
-        *rounds = Some(Rounds { behind_since, ..Rounds::first(runtime::now(), committed) });
+        *rounds = Some(Rounds { behind_since, ..self.first_round(runtime::now(), committed) });
     }
 
     /// Returns the leader's commit index if this node is behind, and `None` if this node has caught up.
@@ -52,18 +61,20 @@ impl Lag {
 
     /// How long this node has been behind; `None` if it has caught up.
     pub(crate) fn behind_for(&self, applied: u64) -> Option<Duration> {
-        let rounds = (*locked(&self.0)).filter(|it| it.is_behind(runtime::now(), applied))?;
+        let rounds = (*locked(&self.rounds)).filter(|it| it.is_behind(runtime::now(), applied))?;
         Some(rounds.behind_since?.elapsed())
     }
 
     fn heard_at(&self, now: Instant, committed: u64, applied: u64) {
-        let mut rounds = locked(&self.0);
+        let mut rounds = locked(&self.rounds);
         let committed = rounds.map_or(committed, |rounds| rounds.committed.max(committed));
         let next = match *rounds {
-            Some(last) if now > last.heard + SILENCE_MAX => Rounds::first(now, committed),
+            Some(last) if now > last.heard + SILENCE_MAX => self.first_round(now, committed),
             Some(last) if applied < last.goal => Rounds { committed, heard: now, ..last },
-            Some(last) => Rounds { kept_up: last.is_short(now), ..Rounds::first(now, committed) },
-            None => Rounds::first(now, committed),
+            Some(last) => {
+                Rounds { kept_up: last.is_short(now), ..self.first_round(now, committed) }
+            }
+            None => self.first_round(now, committed),
         };
         let since = rounds.and_then(|last| last.behind_since).unwrap_or(now);
         *rounds =
@@ -71,30 +82,24 @@ impl Lag {
     }
 
     fn behind_at(&self, now: Instant, applied: u64) -> Option<u64> {
-        let rounds = (*locked(&self.0))?;
+        let rounds = (*locked(&self.rounds))?;
         rounds.is_behind(now, applied).then_some(rounds.committed)
+    }
+
+    fn first_round(&self, now: Instant, committed: u64) -> Rounds {
+        let due = now + (CATCH_UP_MAX + self.syncs.patience(Duration::ZERO)).min(COMMIT_WAIT_MAX);
+        Rounds { committed, heard: now, goal: committed, due, kept_up: false, behind_since: None }
     }
 }
 
 impl Rounds {
-    fn first(now: Instant, committed: u64) -> Rounds {
-        Rounds {
-            committed,
-            heard: now,
-            goal: committed,
-            began: now,
-            kept_up: false,
-            behind_since: None,
-        }
-    }
-
     fn is_behind(&self, now: Instant, applied: u64) -> bool {
         let keeps_up = self.is_short(now) && (self.kept_up || applied >= self.goal);
         applied < self.committed && !keeps_up
     }
 
     fn is_short(&self, now: Instant) -> bool {
-        now <= self.began + ROUND_MAX
+        now <= self.due
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod committed;
 mod entries;
 pub(crate) mod heartbeats;
 pub(crate) mod inbox;
-mod lag;
+pub(crate) mod lag;
 pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod transfers;

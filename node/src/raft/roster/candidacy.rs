@@ -21,9 +21,6 @@ pub(crate) const ANSWER_TRIPS: u32 = 2;
 
 /// How many times per term a node lets one candidate go first. The candidate may never win, so there is a limit.
 const YIELDS_MAX: u32 = 2;
-/// How long a node does without the voters that its entries may not reach. It would be a poor leader, but its log
-/// may make it the only possible one. Distant nodes need most of this time for an election.
-const STAND_BACK: Duration = Duration::from_secs(3);
 
 /// Decides when this node may ask for votes.
 #[derive(Default)]
@@ -43,20 +40,18 @@ struct Inner {
     yields: BTreeMap<u64, (u64, u32)>,
     /// The last term in which this node stood for election, and the number of terms in which it has stood.
     campaigns: (u64, u64),
-    /// When this node first held back a pre-vote in `stands_back`, since it last knew a leader or stood.
-    stands_back_since: Option<Instant>,
+    /// The voters that have not yet answered a request for their vote, with its term.
+    voting: BTreeMap<u64, u64>,
+    /// For each candidate: the term and the time of the last pre-vote that this node has granted it.
+    granted: BTreeMap<u64, (u64, Instant)>,
 }
 
 impl Candidacy {
     /// Records that `node` is the leader, or is about to become the leader.
     pub(crate) fn await_leader(&self, node: u64) {
         let mut inner = locked(&self.0);
-        (inner.awaited, inner.stands_back_since) = (Some((node, runtime::now())), None);
-    }
-
-    /// Returns whether to hold back a pre-vote on a link that may carry no entries, so that other candidates go first.
-    pub(crate) fn stands_back(&self) -> bool {
-        locked(&self.0).stands_back_since.get_or_insert_with(runtime::now).elapsed() < STAND_BACK
+        inner.awaited = Some((node, runtime::now()));
+        inner.voting.clear();
     }
 
     /// Stops waiting for a leader whose process has exited.
@@ -87,7 +82,9 @@ impl Candidacy {
         let (mut inner, now) = (locked(&self.0), runtime::now());
         let leader = inner.awaited.map(|(node, at)| at + trips(node, LEADER_TRIPS));
         let answer = inner.asked.get(&voter).map(|at| *at + trips(voter, ANSWER_TRIPS));
-        let may_ask = leader.max(answer).is_none_or(|awaited| awaited <= now);
+        // A voter that is still saving its vote would then grant the pre-vote too, which would end the new term.
+        let may_ask = !inner.voting.contains_key(&voter)
+            && leader.max(answer).is_none_or(|awaited| awaited <= now);
         if may_ask {
             inner.asked.insert(voter, now);
         }
@@ -98,10 +95,28 @@ impl Candidacy {
     pub(crate) fn stands(&self, voter: u64, term: u64) {
         let mut inner = locked(&self.0);
         inner.asked.insert(voter, runtime::now());
+        inner.voting.insert(voter, term);
         if term > inner.campaigns.0 {
             inner.campaigns = (term, inner.campaigns.1 + 1);
-            inner.stands_back_since = None;
         }
+    }
+
+    /// Records that the request for the vote of `voter` in `term` has been answered, or has failed.
+    pub(crate) fn vote_ended(&self, voter: u64, term: u64) {
+        locked(&self.0).voting.retain(|id, asked| (*id, *asked) != (voter, term));
+    }
+
+    /// Records that this node has granted a pre-vote for `term`.
+    pub(crate) fn grants(&self, candidate: u64, term: u64) {
+        locked(&self.0).granted.insert(candidate, (term, runtime::now()));
+    }
+
+    /// The candidates that have got this node's pre-vote for `term` within `recent`.
+    pub(crate) fn rivals(&self, term: u64, recent: Duration) -> Vec<u64> {
+        let inner = locked(&self.0);
+        let rivals =
+            inner.granted.iter().filter(|(_, (asked, at))| *asked == term && at.elapsed() < recent);
+        rivals.map(|(id, _)| *id).collect()
     }
 
     /// Records that this node has granted a pre-vote for `term` to a candidate with a lower id.
@@ -170,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_narrow_links_stands_back_for_a_limited_time_after_each_leader() {
+    fn a_voter_gets_no_pre_vote_while_it_saves_its_vote() {
         let candidacy = Candidacy::default();
-        assert!(candidacy.stands_back());
-        locked(&candidacy.0).stands_back_since = Some(runtime::now() - STAND_BACK);
-        assert!(!candidacy.stands_back());
-        candidacy.await_leader(1);
-        assert!(candidacy.stands_back());
+        candidacy.stands(2, 8);
+        candidacy.vote_ended(2, 7);
+        assert!(!candidacy.may_ask(2, trips));
+        candidacy.vote_ended(2, 8);
+        assert!(candidacy.may_ask(2, trips));
     }
 }

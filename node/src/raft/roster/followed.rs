@@ -17,14 +17,14 @@ use crate::runtime::{self, Instant, locked};
 /// Tracks how each other node has answered this node's appends, in the latest term in which this node was leader.
 #[derive(Default)]
 pub(crate) struct Followed {
-    contacts: Mutex<BTreeMap<u64, Contact>>,
+    contacts: Mutex<BTreeMap<u64, Appended>>,
     meters: Mutex<BTreeMap<u64, Meter>>,
     changed: Notify,
 }
 
 /// What this leader knows about its appends to one node in one term.
 #[derive(Clone, Debug)]
-pub(crate) struct Contact {
+pub(crate) struct Appended {
     term: u64,
     /// The send time of the newest append that the node has accepted.
     sent: Option<Instant>,
@@ -36,7 +36,7 @@ pub(crate) struct Contact {
     /// connection.
     pub(crate) entries_error: Option<(Instant, String)>,
     /// Whether the node gets no heartbeats, so that it can vote for another leader.
-    pub(crate) is_released: bool,
+    pub(crate) is_paused: bool,
     /// `None` while the node has all entries.
     pub(crate) standstill: Option<Standstill>,
 }
@@ -110,12 +110,12 @@ impl Followed {
         self.contact(node, term).and_then(|it| it.standstill).map_or(Duration::ZERO, |it| it.lasted)
     }
 
-    /// Pauses the heartbeats of `term` to these nodes, and resumes all others. Returns the newly released nodes.
-    pub(crate) fn set_released(&self, term: u64, nodes: &BTreeSet<u64>) -> Vec<u64> {
+    /// Pauses the heartbeats of `term` to these nodes, and resumes all others. Returns the newly paused nodes.
+    pub(crate) fn set_paused(&self, term: u64, nodes: &BTreeSet<u64>) -> Vec<u64> {
         let mut new = Vec::new();
         for (node, contact) in locked(&self.contacts).iter_mut().filter(|(_, it)| it.term == term) {
-            let was_released = std::mem::replace(&mut contact.is_released, nodes.contains(node));
-            if contact.is_released && !was_released {
+            let was_paused = std::mem::replace(&mut contact.is_paused, nodes.contains(node));
+            if contact.is_paused && !was_paused {
                 new.push(*node);
             }
         }
@@ -123,12 +123,12 @@ impl Followed {
     }
 
     /// Whether the heartbeats of `term` to `node` are paused.
-    pub(crate) fn is_released(&self, node: u64, term: u64) -> bool {
-        locked(&self.contacts).get(&node).is_some_and(|it| it.term == term && it.is_released)
+    pub(crate) fn is_paused(&self, node: u64, term: u64) -> bool {
+        locked(&self.contacts).get(&node).is_some_and(|it| it.term == term && it.is_paused)
     }
 
     /// Returns how `node` has answered this node's appends in `term`; `None` if nothing was sent to it in that term.
-    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
+    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Appended> {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
@@ -151,20 +151,20 @@ impl Followed {
 
     fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
         let contacts = locked(&self.contacts);
-        let is_after = |contact: &Contact| contact.term == term && contact.sent >= Some(moment);
+        let is_after = |contact: &Appended| contact.term == term && contact.sent >= Some(moment);
         let follows = |id: &&u64| **id == own || contacts.get(id).is_some_and(is_after);
         voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
 
-    /// Applies `change` to the `Contact` of `node`, unless that `Contact` already belongs to a later term than `term`.
-    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
-        let new = || Contact {
+    /// Applies `change` to the `Appended` of `node`, unless that `Appended` already belongs to a later term than `term`.
+    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Appended)) {
+        let new = || Appended {
             term,
             sent: None,
             heard: runtime::now(),
             error: None,
             entries_error: None,
-            is_released: false,
+            is_paused: false,
             standstill: None,
         };
         let mut contacts = locked(&self.contacts);

@@ -7,12 +7,9 @@ use std::time::Duration;
 use holdfast_proto::{peer, v1};
 
 use super::distances::Distances;
+use crate::liveness::timers::REPORT_AGE_MAX;
 use crate::monitoring::words::millis;
 use crate::runtime::{self, Instant, locked};
-
-/// How long a report stays valid. This leaves enough time for a report to arrive through a third node, even over the
-/// slowest supported links.
-const AGE_MAX: Duration = Duration::from_millis(3500);
 
 /// The latest reports, keyed by the node that made each report.
 #[derive(Default)]
@@ -29,7 +26,7 @@ impl Reports {
     /// report's age, so that relaying never makes a report look newer.
     pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
         let mut kept = locked(&self.0);
-        kept.retain(|_, kept| kept.age() < AGE_MAX);
+        kept.retain(|_, kept| kept.age() < REPORT_AGE_MAX);
         for mut report in answer.own.into_iter().chain(answer.others) {
             let transit_ms = millis(round_trip);
             report.age_ms = report.age_ms.saturating_add(transit_ms).saturating_add(1);
@@ -45,7 +42,8 @@ impl Reports {
     pub(crate) fn all(&self, distances: &Distances) -> BTreeMap<u64, v1::NodeReport> {
         let is_recent = |(id, kept): &(&u64, &Kept)| {
             let failing = distances.link(**id).filter(|link| link.failed_at.is_some());
-            kept.age() < failing.map_or(AGE_MAX, |link| link.since.elapsed().min(AGE_MAX))
+            kept.age()
+                < failing.map_or(REPORT_AGE_MAX, |link| link.since.elapsed().min(REPORT_AGE_MAX))
         };
         let aged = |(id, kept): (&u64, &Kept)| {
             let age_ms = millis(kept.age());

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use crate::raft::meter::STEP_BYTES;
 
-/// After this long without progress, a member no longer counts for commits.
-pub(crate) const STANDSTILL_MAX: Duration = Duration::from_secs(10);
 /// How much further than the last attempt a new one must get. This node's own buffers take almost as much.
 const BUFFERED_BYTES: u64 = 256 << 10;
 
@@ -59,6 +57,7 @@ impl fmt::Display for Standstill {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::liveness::timers::STANDSTILL_MAX;
 
     const SECOND: Duration = Duration::from_secs(1);
 

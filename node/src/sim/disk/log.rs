@@ -10,7 +10,8 @@ use holdfast_machine::plant::{self, Plant};
 use tokio::sync::Notify;
 
 use super::{DataDir, Done, LogImage, LogStart, StoreError, Work};
-use crate::runtime::{self, locked};
+use crate::liveness::patience::Peak;
+use crate::runtime::{self, Instant, locked};
 
 /// An open log.
 #[derive(Clone)]
@@ -20,8 +21,9 @@ struct OpenLog {
     dir: DataDir,
     /// The log as readers see it, including writes that are not yet synced.
     image: Mutex<LogImage>,
-    /// The callbacks waiting for the next sync.
-    waiting: Mutex<Vec<Done>>,
+    /// The callbacks that wait for a sync, and since when, oldest first.
+    waiting: Mutex<Vec<(Instant, Done)>>,
+    peak: Peak,
     urgent: Notify,
 }
 
@@ -36,6 +38,7 @@ impl LogStore {
             dir: dir.clone(),
             image: Mutex::new(image),
             waiting: Mutex::default(),
+            peak: Peak::default(),
             urgent: Notify::new(),
         });
         runtime::spawn(Arc::clone(&open).write());
@@ -89,6 +92,18 @@ impl LogStore {
         None
     }
 
+    pub(crate) fn sync_peak(&self) -> &Peak {
+        &self.0.peak
+    }
+
+    pub(crate) fn unsynced_for(&self) -> Duration {
+        locked(&self.0.waiting).first().map_or(Duration::ZERO, |(since, _)| since.elapsed())
+    }
+
+    pub(crate) fn since_any_sync(&self) -> Duration {
+        runtime::since_start().saturating_sub(self.0.dir.lock().synced_at)
+    }
+
     pub(crate) fn in_memory_from(&self) -> u64 {
         0
     }
@@ -101,7 +116,7 @@ impl LogStore {
         if plant::is(Plant::AcknowledgeBeforeSync) {
             return done(Ok(()));
         }
-        locked(&open.waiting).push(done);
+        locked(&open.waiting).push((runtime::now(), done));
         open.urgent.notify_one();
     }
 }
@@ -112,9 +127,12 @@ impl OpenLog {
         loop {
             self.urgent.notified().await;
             let covered = self.dir.lock().unsynced.len();
-            let waiting = std::mem::take(&mut *locked(&self.waiting));
-            let time = self.dir.sync_time();
-            runtime::sleep(time).await;
+            let (callbacks, began) = (locked(&self.waiting).len(), runtime::now());
+            if callbacks == 0 {
+                continue;
+            }
+            self.dir.sync().await;
+            self.peak.note(began.elapsed());
             {
                 let mut platter = self.dir.lock();
                 for _ in 0..covered {
@@ -122,7 +140,8 @@ impl OpenLog {
                     platter.log.apply(&work);
                 }
             }
-            for done in waiting {
+            let synced: Vec<_> = locked(&self.waiting).drain(..callbacks).collect();
+            for (_, done) in synced {
                 done(Ok(()));
             }
         }

@@ -80,6 +80,10 @@ impl StateStore {
         false
     }
 
+    pub(crate) fn full_for(&self) -> Duration {
+        Duration::ZERO
+    }
+
     pub(crate) fn wait_for_room(&self) {}
 
     /// Always false, for the same reason.
@@ -211,8 +215,7 @@ impl OpenRows {
             let pending = std::mem::take(&mut *locked(&self.pending));
             if !pending.rows.is_empty() {
                 self.dir.lock().checkpoint = Some(pending);
-                let time = self.dir.sync_time();
-                runtime::sleep(time).await;
+                self.dir.sync().await;
                 let mut platter = self.dir.lock();
                 // The checkpoint is `None` if an installed snapshot has replaced it in the meantime.
                 if let Some(checkpoint) = platter.checkpoint.take() {

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use crate::liveness::patience::Peak;
+
 /// How long each sync of the log took, and how many entries it covered. Clones share the histograms.
 #[derive(Clone, Debug)]
 pub struct GroupCommits {
@@ -15,6 +17,7 @@ pub struct GroupCommits {
     pub sync_entries: Histogram,
     /// A moving average of the sync duration, in nanoseconds; 0 before the first sync.
     recent_ns: Arc<AtomicU64>,
+    pub(super) peak: Peak,
 }
 
 impl Default for GroupCommits {
@@ -26,6 +29,7 @@ impl Default for GroupCommits {
                 [0.0].into_iter().chain(exponential_buckets(1.0, 2.0, 11)),
             ),
             recent_ns: Arc::default(),
+            peak: Peak::default(),
         }
     }
 }
@@ -33,6 +37,7 @@ impl Default for GroupCommits {
 impl GroupCommits {
     pub(crate) fn observe(&self, entries: usize, took: Duration) {
         self.sync_seconds.observe(took.as_secs_f64());
+        self.peak.note(took);
         // The cast to `f64` is exact, because one sync never covers as many as 2^53 entries.
         self.sync_entries.observe(entries as f64);
         // Only the writer thread calls this, so the load and the store cannot race. The new sample has weight 1/16.

@@ -41,6 +41,7 @@ pub(super) use tip::Tip;
 use super::dir::layout::LogFormat;
 use super::queue::{Queue, Thread, finish_all};
 use super::{DataDir, Done, GroupCommits, StoreError, locked};
+use crate::liveness::patience::Peak;
 
 /// How many bytes of the newest entries are cached at startup, to serve slightly lagging followers from memory.
 const PRELOAD_BYTES_MAX: usize = 4 << 20;
@@ -254,6 +255,16 @@ impl LogStore {
     /// The mean duration of recent syncs; `None` if there has been no sync yet.
     pub(crate) fn sync_time(&self) -> Option<std::time::Duration> {
         self.group_commits().recent()
+    }
+
+    /// How long the slower of the recent syncs took.
+    pub(crate) fn sync_peak(&self) -> &Peak {
+        &self.group_commits().peak
+    }
+
+    /// The time since the log's disk last finished a sync, for the log or for anything else.
+    pub(crate) fn since_any_sync(&self) -> Duration {
+        super::sync::last_finished()
     }
 
     /// Writes and syncs the queued jobs, and blocks until the writer thread has ended. Later writes fail.

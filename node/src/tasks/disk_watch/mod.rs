@@ -1,6 +1,5 @@
 //! Checks the disk and the quota periodically, raises alarms, and transfers leadership to a node with free space.
 
-mod stall;
 mod waste;
 
 use std::io;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use holdfast_machine::grouped;
 use holdfast_proto::peer;
 
+use super::disk_stall::{ask_voters, keeps_up};
 use super::members;
 use crate::monitoring::alarm;
 use crate::request::leadership::Leader;
@@ -20,8 +20,6 @@ use crate::store::{StateStore, reclaim, space};
 
 /// Interval between disk checks. Even writes at 100 MB/s fill far less than the default reserve in one interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for asking a peer about its disk. Two network round trips are added to it.
-const ANSWER_MAX: Duration = Duration::from_millis(300);
 /// Timeout for reading the local disk's free space. Except on network file systems, the kernel answers from memory, so
 /// the timeout mostly allows for a busy machine.
 const LOOK_MAX: Duration = Duration::from_secs(2);
@@ -32,7 +30,6 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// a large volume of writes since the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
     reclaim::respect_floor(node.config.disk_floor_bytes);
-    node.tasks.spawn(stall::watch(Arc::clone(&node)));
     warn_of_small_disk(&node).await;
     node.tasks.spawn(keep_ballast(node.store.clone()));
     let mut lead = node.lead.clone();
@@ -130,9 +127,7 @@ impl Node {
             needed_bytes: space.needed_bytes,
             free_inodes: space.free_inodes,
             floor_inodes: space.floor_inodes,
-            disk_waits_ms: u64::try_from(self.waits_for_disk().hangs.as_millis())
-                .unwrap_or(u64::MAX),
-            slow: self.alarms.is_raised(alarm::DISK_SLOW),
+            ..self.speed_for_peer()
         })
     }
 }
@@ -143,10 +138,11 @@ async fn look_at_disks(node: &Arc<Node>) {
         Ok(own) => own,
         Err(error) => {
             let text = format!("{}: {error}", alarm::DISK_UNREAD);
-            node.alarms.raise(alarm::DISK_LOW, text);
-            return;
+            let hangs = error.kind() == io::ErrorKind::TimedOut;
+            return node.alarms.raise(if hangs { alarm::DISK_SLOW } else { alarm::DISK_LOW }, text);
         }
     };
+    node.alarms.clear_if(alarm::DISK_SLOW, |text| text.starts_with(alarm::DISK_UNREAD));
     if let Some(shortage) = node.store.room().shortage() {
         node.alarms.raise(alarm::DISK_LOW, shortage.to_string());
     } else if own.is_low {
@@ -175,18 +171,6 @@ async fn look_at_disks(node: &Arc<Node>) {
     let spaces: Vec<Space> =
         answers.iter().map(|(voter, answer)| space(*voter, answer)).chain([own]).collect();
     node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())), finished);
-}
-
-/// Asks the other voters about their disks. Voters that do not answer are omitted.
-async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
-    let deadline =
-        |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
-    let own = node.peers.own().node_id;
-    let others = node.raft.voter_ids().filter(|voter| *voter != own);
-    let asked = others.map(|voter| async move {
-        Some((voter, node.peers.space(voter, deadline(voter)).await.ok()?))
-    });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
@@ -221,7 +205,7 @@ async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool 
 /// Whether a voter can take over as leader: its disk must have enough free space and must not be slow. A voter with a
 /// slow disk would give up the leadership again.
 fn has_room(answer: &peer::SpaceResponse) -> bool {
-    !answer.low && stall::keeps_up(answer)
+    !answer.low && keeps_up(answer)
 }
 
 /// Updates the quota alarms. Only the leader raises them, because the state has the same size on all nodes.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
+use crate::liveness::commit_wait::OVERDUE;
 use crate::runtime::{self, Instant};
 
 /// How long a health change must last before it is logged. Long enough that a normal election logs nothing.
@@ -85,10 +86,9 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     let quorum = (health.verdict() == Verdict::NoQuorum).then(|| {
         let voters = || health.members.iter().filter(|member| member.voter);
         let answering = voters().filter(|member| !is_silent(member)).count();
-        let cause = format!(
-            "{answering} of {} voters answer, and no leader has a majority",
-            voters().count()
-        );
+        let overdue = voters().find_map(|member| member.problem.strip_prefix(OVERDUE));
+        let why = overdue.unwrap_or("no leader has a majority");
+        let cause = format!("{answering} of {} voters answer, and {why}", voters().count());
         (Trouble::NoQuorum, cause)
     });
     lost.chain(broken).chain(quorum).collect()

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - A leader gives way without a probe, too. A result names the cause, and saves the wait.
 //! - The answer to a probe waits for no disk, so a slow disk never looks like a narrow link.
+//! - A link that carries large messages is not narrow, and gets no probe. On a slow link, probes would crowd them out.
 //! - A probe has its own connections, because a lost packet blocks everything behind it.
 
 use std::collections::BTreeSet;
@@ -57,12 +58,22 @@ pub(crate) async fn probe_links(node: Arc<Node>) {
 fn is_due(node: &Node, id: u64) -> bool {
     let (roster, term) = (node.peers.roster(), node.lead.borrow().term);
     roster.distances.has_answered_within(id, ANSWERED_WITHIN)
+        && (!is_busy(&node.peers, id) || roster.distances.is_narrow(id))
         && (!roster.distances.is_wide(id) || roster.followed.standstill(id, term) >= LOOK_EVERY)
 }
 
 async fn probe(peers: &Peers, id: u64) -> u64 {
-    peers.roster().distances.probed(id, measure(peers, id).await);
+    let width = match measure(peers, id).await {
+        Width::Narrow { .. } if is_busy(peers, id) => Width::Unknown,
+        width @ (Width::Narrow { .. } | Width::Wide | Width::Unknown) => width,
+    };
+    peers.roster().distances.probed(id, width);
     id
+}
+
+fn is_busy(peers: &Peers, id: u64) -> bool {
+    let meter = peers.roster().followed.meter(id);
+    meter.is_carrying() || meter.is_buffered()
 }
 
 async fn measure(peers: &Peers, id: u64) -> Width {

@@ -2,21 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::changes::Changes;
+use crate::liveness::timers::{SURVEY_AGAIN_EVERY, SURVEY_ANSWER_MAX, SURVEY_EVERY};
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime;
-
-/// The pause between two calls to a member. After a failed call, `ASK_AGAIN_EVERY` applies instead.
-const ASK_EVERY: Duration = Duration::from_secs(1);
-const ASK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// Timeout for a member's answer, on top of the measured network delay. It allows for a sudden rise in latency.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Polls all other members for their reports until the node stops. A hung member does not delay the other calls.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -26,9 +20,9 @@ pub(crate) async fn run(node: Arc<Node>) {
         let members = node.peers.roster().others().into_iter();
         visits.extend(members.filter(|id| visited.insert(*id)).map(|id| visit(&node, id)));
         if visits.is_empty() {
-            runtime::next_period(ASK_EVERY).await;
+            runtime::next_period(SURVEY_EVERY).await;
         } else if let Some(Some(id)) =
-            runtime::until(runtime::now() + ASK_EVERY, visits.next()).await
+            runtime::until(runtime::now() + SURVEY_EVERY, visits.next()).await
         {
             visited.remove(&id);
         }
@@ -38,7 +32,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 async fn visit(node: &Node, id: u64) -> u64 {
     let has_answered = ask(node, id).await;
-    runtime::next_period(if has_answered { ASK_EVERY } else { ASK_AGAIN_EVERY }).await;
+    runtime::next_period(if has_answered { SURVEY_EVERY } else { SURVEY_AGAIN_EVERY }).await;
     if node.peers.roster().member(id).is_none() {
         node.peers.roster().distances.forget(id);
     }
@@ -49,11 +43,12 @@ async fn visit(node: &Node, id: u64) -> u64 {
 pub(super) async fn ask(node: &Node, id: u64) -> bool {
     let (distances, began) = (&node.peers.roster().distances, runtime::now());
     // Allow for two connection setups: the member may call back to verify that this node is not a copy of another.
-    let deadline = distances.deadline(id, ANSWER_MAX, 2 * DIAL_TRIPS + 1);
+    let deadline = distances.deadline(id, SURVEY_ANSWER_MAX, 2 * DIAL_TRIPS + 1);
     let answer = runtime::until(deadline, node.peers.report(id)).await;
     match answer.unwrap_or_else(|| Err("no answer".to_owned())) {
         Ok((reports, round_trip)) => {
             distances.answered(id, began, round_trip);
+            node.peers.roster().followed.meter(id).confirm(reports.received_bytes);
             node.reports.take_in(reports, round_trip);
             true
         }

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
-use holdfast_client::Client;
 use holdfast_client::stm::{Codec, CommitError, Content, Key, Plan};
-use holdfast_cluster_tests::{HANG, noise, wait_for};
+use holdfast_client::{Client, Instance, LeaseHolder, Opened};
+use holdfast_cluster_tests::{HANG, bound, noise, timed, wait_for};
+use tokio::time::{sleep, timeout};
 
 use super::bed::{Bed, OUTSIDER, VOTERS};
 use super::faults::Fault;
@@ -25,6 +26,8 @@ pub(super) enum Act {
     /// `members lead` picks the follower.
     MoveLead,
     KillLeader,
+    /// All disks finish nothing for 8 s, which outlasts the first timeout of an append.
+    StallDisks,
     /// The follower restarts. Then the leader dies, so that the follower is needed.
     Restart,
     /// A fourth node joins.
@@ -68,19 +71,25 @@ impl Act {
                 try_join_all((0..OVERLOAD_WRITERS).map(repeat)).await?;
             }
             Act::MoveLead => {
-                let mut config = bed.config(&VOTERS);
-                // The follower then wins the election, but commits nothing.
-                let may_fail = bed.cell.fault == Fault::NoNewConnections;
-                if may_fail {
-                    config.call_timeout = Duration::from_secs(5);
-                }
-                let cluster = Client::connect_with(config, bed.credential.clone()).cluster();
-                let moved = cluster.move_lead(Some(bed.follower.into())).await;
-                if !may_fail {
-                    moved.context("move the lead")?;
-                }
+                let moved = bed.client.cluster().move_lead(Some(bed.follower.into())).await;
+                moved.context("move the lead")?;
             }
-            Act::KillLeader => leader.kill(),
+            Act::KillLeader => {
+                // A master with the default ttl keeps its lease.
+                let ttl = bound(Duration::from_secs(10));
+                let opened =
+                    LeaseHolder::open(&bed.client, "master", &Instance::random(), ttl).await?;
+                let Opened::Granted(master) = opened else { bail!("the name is in use") };
+                leader.kill();
+                let lost = timeout(timed(ttl, Duration::ZERO), master.lost()).await;
+                ensure!(lost.is_err(), "a master has lost its lease: {lost:?}");
+                master.close().await?;
+            }
+            Act::StallDisks => {
+                bed.delay_syncs(&VOTERS, HANG)?;
+                sleep(Duration::from_secs(8)).await;
+                bed.delay_syncs(&VOTERS, Duration::ZERO)?;
+            }
             Act::Restart => {
                 follower.kill();
                 bed.start_node(bed.follower, &["serve"])?;

@@ -1,5 +1,8 @@
 //! The cluster of one cell: three voters that know each other by name, and a fourth machine, all behind a router.
 
+use std::process::{Child, Command};
+use std::time::Duration;
+
 use anyhow::Context as _;
 use futures::future::join_all;
 use holdfast_client::{Client, ClientConfig, Credential, NodeStatus, Role};
@@ -14,13 +17,16 @@ use crate::support::slow_syncs::SlowSyncs;
 pub(super) const VOTERS: [u8; 3] = [1, 2, 3];
 /// The machine of commands, of large writes, and of a node that joins.
 pub(super) const OUTSIDER: u8 = 4;
+/// The machine of HAProxy, if the cell has one. Node N is at its port `PEER_PORT` + N.
+pub(super) const PROXY: u8 = 5;
 
 pub(super) struct Bed<'a> {
     pub(super) site: &'a Site,
     pub(super) cell: Cell,
     pub(super) router: Router<'a>,
     pub(super) names: NameServers<'a>,
-    pub(super) syncs: Option<SlowSyncs>,
+    syncs: Option<SlowSyncs>,
+    proxy: Option<Child>,
     /// The node that leads before the fault.
     pub(super) leader: u8,
     /// The follower that faults and acts single out.
@@ -38,7 +44,7 @@ impl<'a> Bed<'a> {
         let mut launcher = [names.launcher(), vec!["env".to_owned()]].concat();
         launcher.extend(cell.is_secured.then(|| "--unset=HOLDFAST_INSECURE_NETWORK".to_owned()));
         let mut syncs = None;
-        if let Fault::SlowSyncs(_) = cell.fault {
+        if matches!(cell.fault, Fault::SlowSyncs(_)) || cell.act == Act::StallDisks {
             let (made, (variable, library)) = SlowSyncs::new()?;
             launcher.push(format!("{variable}={library}"));
             syncs = Some(made);
@@ -53,6 +59,7 @@ impl<'a> Bed<'a> {
             router,
             names,
             syncs,
+            proxy: (cell.fault == Fault::SlowProxy).then(|| start_proxy(site)).transpose()?,
             leader,
             follower: 2,
             client,
@@ -89,7 +96,12 @@ impl<'a> Bed<'a> {
         args.extend([
             format!("--data-dir={}", machine.data_dir().display()),
             format!("--client-addr={}", machine.endpoint()),
-            format!("--advertise-peer=n{number}.test:{PEER_PORT}"),
+            match self.proxy {
+                Some(_) => {
+                    format!("--advertise-peer=n{PROXY}.test:{}", PEER_PORT + u16::from(number))
+                }
+                None => format!("--advertise-peer=n{number}.test:{PEER_PORT}"),
+            },
             format!("--allow-host=n{number}.test"),
         ]);
         if self.cell.act == Act::Snapshot {
@@ -135,6 +147,12 @@ impl<'a> Bed<'a> {
         self.site.machine(OUTSIDER).run(run).await
     }
 
+    pub(super) fn delay_syncs(&self, machines: &[u8], by: Duration) -> anyhow::Result<()> {
+        let syncs = self.syncs.as_ref().context("the nodes have loaded the library")?;
+        let mut pids = machines.iter().filter_map(|&it| self.site.machine(it).pid());
+        pids.try_for_each(|pid| syncs.delay_process(pid, by))
+    }
+
     /// The voters whose processes run.
     pub(super) fn running(&self) -> impl Iterator<Item = u8> {
         VOTERS.into_iter().filter(|&number| self.site.machine(number).pid().is_some())
@@ -175,4 +193,23 @@ impl<'a> Bed<'a> {
     fn credential_path(&self) -> std::path::PathBuf {
         self.site.machine(1).data_dir().join("admin.credential")
     }
+}
+
+impl Drop for Bed<'_> {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.proxy.as_mut().map(|it| it.kill().and_then(|()| it.wait())) {
+            eprintln!("stop HAProxy: {error}");
+        }
+    }
+}
+
+fn start_proxy(site: &Site) -> anyhow::Result<Child> {
+    let defaults = "global\n maxconn 500\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n";
+    let listen = |number| {
+        let (port, node) = (PEER_PORT + u16::from(number), site.machine(number).peer_endpoint());
+        format!("listen n{number}\n bind :{port}\n server node {node}\n")
+    };
+    let config = site.machine(PROXY).data_dir().with_file_name("haproxy.cfg");
+    std::fs::write(&config, defaults.to_owned() + &VOTERS.map(listen).concat())?;
+    site.machine(PROXY).spawn(Command::new("haproxy").args(["-db", "-f"]).arg(config))
 }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use holdfast_cluster_tests::machines::Uplink;
 use holdfast_cluster_tests::millis;
 
-use super::bed::{Bed, OUTSIDER, VOTERS};
+use super::bed::{Bed, OUTSIDER, PROXY, VOTERS};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Fault {
@@ -23,6 +22,12 @@ pub(super) enum Fault {
     Mtu(u32),
     /// 10 Mbit/s.
     SlowLink,
+    /// 1 Mbit/s, so that a megabyte stops the writes for more than ten seconds.
+    VerySlowLink,
+    /// The nodes reach each other through HAProxy, which takes their bytes at once and passes on 256 kbit/s to each.
+    SlowProxy,
+    /// Half of the large packets are lost.
+    LargeLoss,
     /// 2 Mbit/s behind a queue of 3 s, in which pings and heartbeats wait too.
     DeepQueue,
     /// A round trip of 150 ms, with 2 % loss in each direction.
@@ -47,8 +52,8 @@ impl Fault {
     pub(super) fn begin(self, bed: &mut Bed<'_>) -> anyhow::Result<()> {
         let (machines, paths) = bed.cell.place.machines_and_paths(bed);
         let filter = |rules: &[&str]| bed.router.filter(&paths, rules);
-        let uplink = |mbit_per_second, queue_ms, delay_ms| Uplink {
-            mbit_per_second,
+        let uplink = |kbit_per_second, queue_ms, delay_ms| Uplink {
+            kbit_per_second,
             queue: millis(queue_ms),
             delay: millis(delay_ms),
         };
@@ -61,18 +66,19 @@ impl Fault {
             }
             Fault::Resets => filter(&["ct bytes > 300000 reject with tcp reset"]),
             Fault::Mtu(bytes) => filter(&[&format!("ip length > {bytes} drop")]),
-            Fault::SlowLink => bed.router.shape(&paths, uplink(10, 50, 0)),
-            Fault::DeepQueue => bed.router.shape(&paths, uplink(2, 3000, 0)),
+            Fault::SlowLink => bed.router.shape(&paths, uplink(10_000, 50, 0)),
+            Fault::VerySlowLink => bed.router.shape(&paths, uplink(1000, 50, 0)),
+            Fault::SlowProxy => {
+                bed.router.shape_inbound(&VOTERS.map(|to| (PROXY, to)), uplink(256, 50, 0))
+            }
+            Fault::LargeLoss => filter(&["ip length > 1400 numgen random mod 2 < 1 drop"]),
+            Fault::DeepQueue => bed.router.shape(&paths, uplink(2000, 3000, 0)),
             Fault::FarAndLossy => {
                 filter(&["numgen random mod 100 < 2 drop"])?;
-                bed.router.shape(&paths, uplink(100, 50, 75))
+                bed.router.shape(&paths, uplink(100_000, 50, 75))
             }
             Fault::HeavyLoss => filter(&["numgen random mod 100 < 15 drop"]),
-            Fault::SlowSyncs(seconds) => {
-                let syncs = bed.syncs.as_ref().context("the nodes have loaded the library")?;
-                let mut pids = machines.iter().filter_map(|&it| bed.site.machine(it).pid());
-                pids.try_for_each(|pid| syncs.delay_process(pid, Duration::from_secs(seconds)))
-            }
+            Fault::SlowSyncs(seconds) => bed.delay_syncs(&machines, Duration::from_secs(seconds)),
         }
     }
 
@@ -82,6 +88,9 @@ impl Fault {
         match self {
             // The followers share the leader's uplink.
             Fault::SlowLink => at(600),
+            Fault::VerySlowLink => at(55),
+            // Heartbeats, reports and resent packets take a good part of such links.
+            Fault::SlowProxy | Fault::LargeLoss => at(9),
             Fault::DeepQueue => at(120),
             // TCP sends about 1 / sqrt(loss) packets in a round trip.
             Fault::FarAndLossy => at(68),

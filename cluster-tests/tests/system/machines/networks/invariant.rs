@@ -2,6 +2,7 @@
 //!
 //! Only where no sound majority is left, every node may instead be not ready, with `status` naming a link and its
 //! error. Writes then resume once the fault ends. Timed runs also count terms, because only they have idle processors.
+//! While a slow transfer stops the writes, the nodes say so in the same way.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -21,6 +22,8 @@ const STEP: Duration = millis(250);
 const STANDSTILL: Duration = Duration::from_secs(5);
 /// How long the nodes may be ready under a new leader, whose entries move until they meet the fault too.
 const NEW_LEADER_READY_MAX: Duration = Duration::from_secs(4);
+/// After this long without a commit, no node is ready: ten seconds, and the time to tell all nodes.
+const OVERDUE: Duration = Duration::from_secs(13);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// What the clients have seen since the fault began.
@@ -99,6 +102,9 @@ async fn watch(bed: &Bed<'_>, seen: &Seen) -> anyhow::Result<()> {
                 bail!("no write for {pause:.1?}; ready: {ready:?}\n{}", status(bed).await?);
             }
         }
+        if cell.has_slow_transfer() && pause > OVERDUE {
+            admits_the_pause(bed, seen).await?;
+        }
         let took = seen.began.elapsed();
         if took >= lasts && (is_explained || seen.has_written_since.get()) {
             return Ok(());
@@ -107,6 +113,18 @@ async fn watch(bed: &Bed<'_>, seen: &Seen) -> anyhow::Result<()> {
             bail!("the act has not ended after {took:.0?}\n{}", status(bed).await?);
         }
     }
+}
+
+/// Checks what the nodes say about a slow transfer, unless it is just ending.
+async fn admits_the_pause(bed: &Bed<'_>, seen: &Seen) -> anyhow::Result<()> {
+    let (ready, said) = (bed.ready().await, status(bed).await?);
+    let is_named = bed.cell.fault != Fault::VerySlowLink || said.contains("a transfer is slow");
+    let is_true =
+        ready.is_empty() && said.contains("error[no-quorum]") && names_a_link(&said) && is_named;
+    sleep(NEW_LEADER_READY_MAX).await;
+    let pause = seen.pause();
+    ensure!(is_true || pause < OVERDUE, "no write for {pause:.1?}; ready: {ready:?}\n{said}");
+    Ok(())
 }
 
 /// Ends the fault, and waits until the act and a small write have succeeded, and all nodes are ready.

@@ -19,7 +19,8 @@ use std::sync::Mutex;
 use anyhow::ensure;
 use holdfast_cluster_tests::{machines, released, report, skip, timed};
 
-use bed::{Bed, OUTSIDER};
+use bed::{Bed, OUTSIDER, PROXY};
+use faults::Fault;
 use table::Cell;
 
 #[test]
@@ -71,7 +72,7 @@ fn run(mut cells: Vec<Cell>) -> anyhow::Result<()> {
 }
 
 fn run_cell(cell: Cell) -> anyhow::Result<()> {
-    machines::test(OUTSIDER, async |site| {
+    machines::test(if cell.fault == Fault::SlowProxy { PROXY } else { OUTSIDER }, async |site| {
         if cell.has_old_followers {
             let Some(old) = released("0.8.0")? else { return Ok(()) };
             site.machines()[..2].iter().for_each(|machine| machine.install(&old));

@@ -29,6 +29,8 @@ pub(super) fn main_cells() -> Vec<Cell> {
         cell(SlowLookups, Everywhere, KillLeader, 4),
         cell(FailingLookups, Follower, MoveLead, 4),
         cell(NoNewConnections, Follower, MoveLead, 4),
+        cell(NoNewConnections, Follower, KillLeader, 4),
+        cell(NoNewConnections, Everywhere, StallDisks, 4),
         cell(Mtu(1280), Leader, Write, 4).secured(),
         cell(SlowLink, Everywhere, Write, 8000),
         cell(FarAndLossy, Everywhere, Write, 1000),
@@ -38,6 +40,10 @@ pub(super) fn main_cells() -> Vec<Cell> {
 
 pub(super) fn all_cells() -> Vec<Cell> {
     let mut cells = vec![
+        cell(SlowProxy, Everywhere, Write, 2000),
+        cell(LargeLoss, Leader, Write, 1000),
+        cell(VerySlowLink, Leader, Write, 1000),
+        cell(NoNewConnections, Everywhere, StallDisks, 1000),
         cell(SlowSyncs(15), Everywhere, Write, 4),
         cell(SlowSyncs(4), Everywhere, Write, 4),
         cell(HeavyLoss, Everywhere, Write, 4),
@@ -85,13 +91,14 @@ impl Cell {
         Duration::from_secs(15) + self.fault.time_for(kilobytes)
     }
 
-    /// Whether two nodes are left that can connect, and send each other the large write.
+    /// Whether two nodes are left that can send each other the large write.
     pub(super) fn has_sound_majority(&self) -> bool {
-        !matches!(
-            (self.fault, self.place, self.act),
-            (Mtu(_) | Resets | NoNewConnections, Everywhere, _)
-                | (NoNewConnections, Follower, KillLeader)
-        )
+        !matches!((self.fault, self.place), (Mtu(_) | Resets, Everywhere))
+    }
+
+    /// Whether one transfer may stop all writes for more than ten seconds.
+    pub(super) fn has_slow_transfer(&self) -> bool {
+        matches!(self.fault, VerySlowLink | SlowProxy | LargeLoss)
     }
 
     /// How many new terms may begin in a minute, if that is limited.
@@ -99,9 +106,9 @@ impl Cell {
         match (self.fault, self.place, self.act) {
             (_, _, MoveLead | KillLeader | Restart) => None,
             (_, Follower | Client, _) => Some(0),
-            // A new leader may commit small writes before the large one comes again. Its wait then does not double.
+            // Each leader gives way after ten seconds.
             (Resets, Everywhere, _) => Some(6),
-            (Mtu(_) | Resets, _, _) => Some(3),
+            (Mtu(_) | Resets | LargeLoss, _, _) => Some(3),
             // These hold up heartbeats for longer than an election timeout.
             (LostState | DeepQueue, _, _) => None,
             _ => Some(0),

@@ -9,10 +9,11 @@
 //! Invariants:
 //! - Leadership moves only if the followers with healthy disks make up a majority of all voters. Only such a majority
 //!   can elect a leader and commit its entries. So leadership never circulates among nodes with slow disks.
+//! - A leader does not resign for a disk that is about as slow as the others.
 //! - Checking for a stall never blocks on disk IO.
 //! - A node does not stand for election while its disk hangs.
 //! - A follower does not answer its leader while its log hangs. So no leader, of any release, counts it as sound, makes
-//!   it the successor, or relies on it when it removes another voter.
+//!   it the successor, or relies on it when it removes another voter. A log that is steadily slow does not hang.
 //!
 //! [`Pace`]: crate::runtime::Pace
 
@@ -21,25 +22,14 @@ use std::time::Duration;
 
 use holdfast_proto::peer;
 
-use super::ask_voters;
+use crate::liveness::timers::{COMMIT_WAIT_MAX, HANGS_AFTER, KEEPS_UP_WITHIN, SLOW_FOR};
 use crate::monitoring::alarm;
 use crate::monitoring::words::millis;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
-use crate::store::sync;
 use crate::tasks::members;
 
-/// A disk hangs if it completes nothing for this long while a write waits. A sync takes milliseconds on a healthy disk,
-/// and up to a few hundred on a busy one.
-const HANGS_AFTER: Duration = Duration::from_secs(1);
-/// How long a disk counts as slow after a hang. This is longer than most pauses between writes, so a pause does not
-/// make the disk look healthy.
-const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A voter's disk counts as healthy if it is idle or has completed a sync within this time. The other voters receive a
-/// write moments after the leader, so their stalls begin slightly later. This limit must therefore be below
-/// `HANGS_AFTER`. Otherwise their stalled disks would still look healthy when the leader notices its own stall.
-const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum duration of a write on a busy disk, which may need several syncs to work through its queue. If a write takes
 /// longer, the disk is treated as hung, even if it occasionally completes a sync.
 const WRITE_MAX: Duration = Duration::from_secs(3);
@@ -57,6 +47,23 @@ const LATE_MAX: Duration = Duration::from_millis(500);
 /// How long a resigning leader waits to hear from its successor, not counting network delay. An election takes a few
 /// milliseconds, or two election timeouts if the successor was missing an entry.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
+/// Timeout for asking a peer about its disk. Two network round trips are added to it.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+/// How many times as long as a voter's syncs a leader must have waited before it resigns for that voter. The syncs of
+/// one throttled disk vary by a factor of three.
+const SLOWER_TIMES: u32 = 4;
+
+/// Asks the other voters about their disks. Voters that do not answer are omitted.
+pub(super) async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
+    let deadline =
+        |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
+    let own = node.peers.own().node_id;
+    let others = node.raft.voter_ids().filter(|voter| *voter != own);
+    let asked = others.map(|voter| async move {
+        Some((voter, node.peers.space(voter, deadline(voter)).await.ok()?))
+    });
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
+}
 
 /// Whether a voter's disk is healthy: it is not marked slow, and its current wait is shorter than `KEEPS_UP_WITHIN`.
 pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
@@ -87,20 +94,31 @@ impl Waits {
 impl Node {
     /// How long this node has been waiting for its disk.
     pub(crate) fn waits_for_disk(&self) -> Waits {
-        Waits::new(self.log.unsynced_for(), self.store.full_for(), sync::last_finished())
+        Waits::new(self.log.unsynced_for(), self.store.full_for(), self.log.since_any_sync())
     }
 
-    /// Waits while the log hangs. A log that is only slow causes no wait, and neither does the state store.
+    /// The part of the answer to `Peer.Space` that says how quick this node's disk is.
+    pub(crate) fn speed_for_peer(&self) -> peer::SpaceResponse {
+        peer::SpaceResponse {
+            disk_waits_ms: millis(self.waits_for_disk().hangs),
+            sync_ms: millis(self.log.sync_peak().get()),
+            slow: self.alarms.is_raised(alarm::DISK_SLOW),
+            ..Default::default()
+        }
+    }
+
+    /// Waits while the log hangs for much longer than its recent syncs took. The state store causes no wait.
     pub(crate) async fn log_works(&self) {
-        let waits = || Waits::new(self.log.unsynced_for(), Duration::ZERO, sync::last_finished());
-        while waits().hangs >= HANGS_AFTER {
+        let waits =
+            || Waits::new(self.log.unsynced_for(), Duration::ZERO, self.log.since_any_sync());
+        while waits().hangs >= self.log.sync_peak().patience(HANGS_AFTER).min(COMMIT_WAIT_MAX) {
             runtime::sleep(LOG_LOOK_EVERY).await;
         }
     }
 }
 
 /// Checks for a stalled disk periodically, and immediately when the leader changes.
-pub(super) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut disk = Disk::new(runtime::now());
     loop {
@@ -124,13 +142,13 @@ async fn look(node: &Node, disk: &mut Disk) -> Duration {
         node.raft.runtime_config().elect(may_stand);
     }
     let Some(stall) = disk.stall else {
-        node.alarms.clear(alarm::DISK_SLOW);
+        node.alarms.clear_if(alarm::DISK_SLOW, |text| !text.starts_with(alarm::DISK_UNREAD));
         return next;
     };
     let leader = node.lead.borrow().leader.clone();
     let mut text = stall.text(node.peers.own().node_id);
     if let Leader::Me(epoch) = leader
-        && !hand_over(node, epoch.term).await
+        && !hand_over(node, epoch.term, stall.hung).await
     {
         text += "; it stays leader, since no majority of the other voters has disks that keep up";
     }
@@ -139,8 +157,8 @@ async fn look(node: &Node, disk: &mut Disk) -> Duration {
 }
 
 /// Resigns in favour of a voter whose disk keeps up. Returns false if this node remains leader.
-async fn hand_over(node: &Node, term: u64) -> bool {
-    let heirs = heirs(&ask_voters(node).await, node.raft.voter_ids().count());
+async fn hand_over(node: &Node, term: u64, hung: Duration) -> bool {
+    let heirs = heirs(&ask_voters(node).await, node.raft.voter_ids().count(), hung);
     let Some(heir) = members::best_heir(&node.raft, |voter| heirs.contains(&voter)) else {
         return false;
     };
@@ -161,9 +179,11 @@ async fn hand_over(node: &Node, term: u64) -> bool {
     true
 }
 
-/// Returns the voters that can take over leadership. Empty unless a majority of all voters report healthy disks.
-fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
-    let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer));
+/// Returns the voters that can take over from a leader whose disk has hung for `hung`. Empty unless a majority of all
+/// voters report healthy disks that are much quicker.
+fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize, hung: Duration) -> Vec<u64> {
+    let is_quicker = |it: &peer::SpaceResponse| it.sync_ms <= millis(hung / SLOWER_TIMES);
+    let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer) && is_quicker(answer));
     if keeping_up().count() <= voters / 2 {
         return Vec::new();
     }
@@ -191,6 +211,8 @@ struct Stall {
     last: Instant,
     /// How long the oldest write had been waiting when the disk last hung.
     waited: Duration,
+    /// How much of that wait was the hang.
+    hung: Duration,
     /// Whether the disk still hangs.
     hangs: bool,
 }
@@ -210,7 +232,7 @@ impl Disk {
             let waited = waits.write;
             let came = wall_ms.saturating_sub(millis(waited));
             let since_unix_ms = self.stall.map_or(came, |stall| stall.since_unix_ms);
-            self.stall = Some(Stall { since_unix_ms, last: now, waited, hangs: true });
+            self.stall = Some(Stall { since_unix_ms, last: now, waited, hung: hangs, hangs: true });
             return LOOK_AGAIN_EVERY;
         }
         self.stall = self
@@ -246,7 +268,7 @@ fn time_of_day(unix_ms: u64) -> String {
     format!("{hour:02}:{minute:02}:{second:02} UTC")
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
 
@@ -338,6 +360,21 @@ mod tests {
         disk.due = begin + ms(61_001);
         disk.look(begin + ms(61_001), NOON, waits(60_501));
         assert!(disk.stall.is_some(), "and it still waits");
+    }
+
+    fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
+        super::heirs(answers, voters, HANGS_AFTER)
+    }
+
+    // guarantee: disk-faults-are-contained
+    #[test]
+    fn a_leader_resigns_only_for_much_quicker_disks() {
+        let others =
+            [2, 3].map(|id| (id, peer::SpaceResponse { sync_ms: 400, ..Default::default() }));
+        assert_eq!(
+            [1100, 1599, 1600].map(|hung| super::heirs(&others, 3, ms(hung)).len()),
+            [0, 0, 2]
+        );
     }
 
     fn answer(voter: u64, disk_waits_ms: u64, slow: bool, low: bool) -> (u64, peer::SpaceResponse) {
