@@ -114,7 +114,7 @@ fn usage(command: &Command, topic: &str) -> String {
     let usage = usage.split_whitespace().skip(1).collect::<Vec<_>>().join(" ");
     // A command may have several usage lines. Join them with "or".
     let usage = usage.replace(" holdfast ", ", or holdfast ");
-    format!("{usage}; all of it: {topic}")
+    format!("{usage}; for the full help, run {topic}")
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(
             said("holdfast memberss"),
             "error[usage]: unrecognized subcommand 'memberss'\n  cause: a similar subcommand exists: \
-             'members'\n   help: holdfast [OPTIONS] <COMMAND>; all of it: holdfast help"
+             'members'\n   help: holdfast [OPTIONS] <COMMAND>; for the full help, run holdfast help"
         );
     }
 
@@ -150,7 +150,7 @@ mod tests {
     fn a_missing_argument() {
         let said = said("holdfast local kill");
         assert!(said.starts_with("error[usage]: the following required arguments"), "{said}");
-        assert!(said.contains("all of it: holdfast help local kill"), "{said}");
+        assert!(said.contains("for the full help, run holdfast help local kill"), "{said}");
     }
 
     #[test]
@@ -168,7 +168,10 @@ mod tests {
             let said = said(line);
             let verb = if line.contains("get") { "get" } else { "list" };
             assert!(said.contains(&format!("help: holdfast state {verb} [OPTIONS]")), "{said}");
-            assert!(said.ends_with(&format!("all of it: holdfast help state {verb}")), "{said}");
+            assert!(
+                said.ends_with(&format!("for the full help, run holdfast help state {verb}")),
+                "{said}"
+            );
         }
     }
 }
