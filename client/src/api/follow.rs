@@ -1,6 +1,6 @@
 //! Follows the values of one state object, through outages and lost history.
 //!
-//! A follower lists the values that are newer than its position, sorts them by revision, and then watches from the
+//! A `Follower` lists the values that are newer than its position, sorts them by revision, and then watches from the
 //! revision of that list. It lists again whenever the watch ends as compacted. A *cursor* is the text
 //! `CLUSTER:NAMESPACE:OBJECT:REVISION`, in every client library.
 //!
@@ -48,7 +48,7 @@ pub struct Batch {
 /// An object's present values in the order of their revisions, and then each change. See [`State::follow`].
 ///
 /// If no node has the history of a gap, only the latest value of each key arrives. A delete in such a gap arrives only
-/// if this follower has seen the key. The follower keeps those keys in memory, and while it catches up from a list, all
+/// if this `Follower` has seen the key. It keeps those keys in memory, and while it catches up from a list, all
 /// values that it has yet to deliver.
 #[derive(Debug)]
 pub struct Follower {
@@ -96,8 +96,8 @@ struct Missing {
 }
 
 impl State {
-    /// Returns a follower of an object's values, which connects when it is first read. `after` is the cursor of the
-    /// last batch that was handled. If it is `None` or empty, the follower begins with the oldest value.
+    /// Returns a [`Follower`] of an object's values, which connects when it is first read. `after` is the cursor of the
+    /// last batch that was handled. If it is `None` or empty, it begins with the oldest value.
     #[must_use]
     pub fn follow(&self, object: i64, after: Option<&str>) -> Follower {
         let namespace = Some(self.client.namespace()).filter(|name| !name.is_empty());
@@ -136,7 +136,7 @@ impl Follower {
     ///
     /// # Errors
     /// Refused as:
-    /// - `OTHER_CLUSTER` if the cursor or this follower belongs to another cluster, as after a restore. Start again
+    /// - `OTHER_CLUSTER` if the cursor or this `Follower` belongs to another cluster, as after a restore. Start again
     ///   without a cursor.
     /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object.
     /// - `UNKNOWN_OBJECT` if the object does not exist, or was removed.
