@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::timers::{NARROW_STANDSTILL_MAX, STANDSTILL_MAX};
+use super::timers::{KNOWN_FAULT_STANDSTILL_MAX, STANDSTILL_MAX};
 
 /// How a member answers the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) enum Contact {
 pub(crate) enum Progress {
     /// It has all entries, or they have advanced lately.
     Moving,
-    /// They stand still, although the link shows no fault. Another leader would do no better.
+    /// They stand still, but another leader would do no better: the link shows no fault, or the last leader failed too.
     Stuck,
     /// They stand still on a link that fails.
     Blocked,
@@ -60,6 +60,8 @@ pub(crate) struct Transfer {
     pub(crate) has_failed: bool,
     /// Whether the link is known to lose large packets.
     pub(crate) is_narrow: bool,
+    /// Whether the last leader ended without a quorum, and no write has been committed since.
+    pub(crate) follows_failure: bool,
 }
 
 /// What a member has reported about itself.
@@ -106,15 +108,16 @@ impl Answers {
 
 impl Transfer {
     pub(crate) fn progress(&self) -> Progress {
-        let Transfer { standstill, has_failed, is_narrow } = *self;
-        let limit = if is_narrow && has_failed { NARROW_STANDSTILL_MAX } else { STANDSTILL_MAX };
-        if standstill < limit {
-            Progress::Moving
-        } else if has_failed || is_narrow {
-            // A proxy accepts the bytes that it cannot pass on, so a transfer over it takes long to fail.
+        let Transfer { standstill, has_failed, is_narrow, follows_failure } = *self;
+        let is_long = standstill >= STANDSTILL_MAX;
+        let is_broken = has_failed && standstill >= KNOWN_FAULT_STANDSTILL_MAX;
+        // A proxy accepts the bytes that it cannot pass on, so on a narrow link a transfer may take long to fail.
+        if (is_long && (has_failed || is_narrow)) || (is_broken && is_narrow) {
             Progress::Blocked
-        } else {
+        } else if is_long || (is_broken && follows_failure) {
             Progress::Stuck
+        } else {
+            Progress::Moving
         }
     }
 }

@@ -131,7 +131,7 @@ impl Follower {
 /// The veto: once an entry has waited too long, no node is ready, whatever else it knows.
 pub(crate) fn overdue(outlook: Outlook) -> Option<NotReady> {
     let wait = outlook.commit_wait();
-    (wait >= COMMIT_WAIT_MAX).then(|| NotReady::Overdue { seconds: wait.as_secs() })
+    (wait >= COMMIT_WAIT_MAX).then_some(NotReady::Overdue { seconds: wait.as_secs() })
 }
 
 impl fmt::Display for Ready {

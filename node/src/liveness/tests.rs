@@ -105,6 +105,7 @@ impl Scenario {
             standstill: args.time("standstill")?,
             has_failed: args.has("failed"),
             is_narrow: args.has("narrow"),
+            follows_failure: args.has("after-failure"),
         };
         let (ids, state) = (args.ids(), (answers.contact(), transfer.progress()));
         self.members.extend(ids.iter().map(|id| (*id, state)));

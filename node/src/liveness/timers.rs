@@ -41,8 +41,9 @@ pub(crate) const TRANSFER_SILENCE_MAX: Duration = seconds(30);
 pub(crate) const RESTART_EVERY: Duration = seconds(1);
 /// After this long without progress, a member no longer counts for commits.
 pub(crate) const STANDSTILL_MAX: Duration = seconds(10);
-/// The same on a link that is known to lose large packets. The usual limit outlasts most leases.
-pub(crate) const NARROW_STANDSTILL_MAX: Duration = seconds(1);
+/// The same after a failed transfer, if the link loses large packets or the last leader has failed too. The usual limit
+/// outlasts most leases.
+pub(crate) const KNOWN_FAULT_STANDSTILL_MAX: Duration = seconds(1);
 /// Once an entry has waited this long, followers hold repeated large writes back. Clients repeat them after 2 s.
 pub(crate) const SLOW_COMMIT: Duration = seconds(1);
 /// Once an entry has waited this long for its commit, writes count as stopped. It is a client's default timeout.
@@ -102,7 +103,7 @@ const _: () = {
         "a second connection is tried before a leader gives way"
     );
     assert!(
-        ms(NARROW_STANDSTILL_MAX) + ms(UNACKNOWLEDGED_MAX) < ms(COMMIT_WAIT_MAX),
+        ms(KNOWN_FAULT_STANDSTILL_MAX) + ms(UNACKNOWLEDGED_MAX) < ms(COMMIT_WAIT_MAX),
         "a leader with a wrong MTU gives way before calls time out"
     );
     assert!(

@@ -182,7 +182,9 @@ async fn hand_over(node: &Node, term: u64, hung: Duration) -> bool {
 /// Returns the voters that can take over from a leader whose disk has hung for `hung`. Empty unless a majority of all
 /// voters report healthy disks that are much quicker.
 fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize, hung: Duration) -> Vec<u64> {
-    let is_quicker = |it: &peer::SpaceResponse| it.sync_ms <= millis(hung / SLOWER_TIMES);
+    // A longer sync would have marked the disk as slow, so it must be long ago.
+    let sync = |it: &peer::SpaceResponse| Duration::from_millis(it.sync_ms).min(HANGS_AFTER);
+    let is_quicker = |it: &peer::SpaceResponse| sync(it) <= hung / SLOWER_TIMES;
     let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer) && is_quicker(answer));
     if keeping_up().count() <= voters / 2 {
         return Vec::new();
@@ -375,6 +377,9 @@ mod tests {
             [1100, 1599, 1600].map(|hung| super::heirs(&others, 3, ms(hung)).len()),
             [0, 0, 2]
         );
+        let stalled_once =
+            others.map(|(id, it)| (id, peer::SpaceResponse { sync_ms: 30_000, ..it }));
+        assert_eq!([3999, 4000].map(|hung| super::heirs(&stalled_once, 3, ms(hung)).len()), [0, 2]);
     }
 
     fn answer(voter: u64, disk_waits_ms: u64, slow: bool, low: bool) -> (u64, peer::SpaceResponse) {

@@ -176,17 +176,19 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
             .cause(format!("cluster {new} replaces it, and a second recovery would stop that one"))
             .help("join the new cluster with an empty directory"));
     }
-    answers.retain(|status| status.header.cluster_id == best.cluster_id && status.ready);
-    let leader = match leader(&answers) {
+    answers.retain(|status| status.header.cluster_id == best.cluster_id);
+    let ready: Vec<_> = answers.iter().filter(|status| status.ready).cloned().collect();
+    let leader = match leader(&ready) {
         Some(leader) => Some(leader.header.node_id),
         None if answers.is_empty() => None,
+        None if ready.is_empty() => status::look(&probe).await.cluster().slow_leader(),
         // A ready follower may have a leader that this machine cannot reach, so ask the nodes who leads.
         None => status::look(&probe).await.leader,
     };
     let Some(leader) = leader else { return Ok(()) };
     Err(Failure::new(Code::ClusterExists, "the cluster still works, and needs no recovery")
         .cause(format!("{} leads it, with a majority", node_name(leader)))
-        .help("start this node again, or replace dead nodes with holdfast members replace"))
+        .help("start this node again, or replace dead nodes with holdfast members replace. To recover anyway, stop all nodes first"))
 }
 
 fn plan(surveys: &[Survey], best: &Survey) -> String {

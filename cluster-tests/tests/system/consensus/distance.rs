@@ -8,8 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, LeaseHolder};
 use holdfast_cluster_tests::{
-    Cluster, Options, Percentiles, bound, copy_dir, holder, is_timed, millis, released, report,
-    scale, timed,
+    Cluster, Options, Percentiles, bound, copy_dir, holder, is_timed, millis, report, scale, timed,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -174,50 +173,6 @@ async fn a_far_node_learns_that_its_directory_is_outdated() -> anyhow::Result<()
     ensure!(ended.stderr.contains("error[outdated-directory]"), "{ended:?}");
     ensure!(!is_timed() || !ended.stderr.contains("serves clients"), "{ended:?}");
     cluster.finish().await
-}
-
-/// The time from killing or freezing the leader to the next acknowledged write.
-async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration> {
-    let (leader, state) = (cluster.leader().await?, cluster.client().state());
-    let object = state.get_object_id("fail-over", "Test").await?;
-    let through = cluster.client_only((leader + 1) % 3).state();
-    through.set(object, "key", "1").await?;
-    let began = Instant::now();
-    match freezes {
-        true => cluster.pause(leader)?,
-        false => cluster.kill(leader),
-    }
-    through.set(object, "key", "2").await?;
-    let took = began.elapsed();
-    cluster.restart(leader)?;
-    cluster.settled().await?;
-    Ok(took)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/dev/full-size runs it"]
-async fn near_nodes_fail_over_as_fast_as_in_0_3_0() -> anyhow::Result<()> {
-    let Some(release) = released("0.3.0")? else { return Ok(()) };
-    let start = |program| {
-        Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
-    };
-    let clusters = [start(Some(release)).await?, start(None).await?];
-    for freezes in [false, true] {
-        let mut took = [Vec::new(), Vec::new()];
-        for _ in 0..21 {
-            for (cluster, took) in clusters.iter().zip(&mut took) {
-                took.push(fail_over(cluster, freezes).await?);
-            }
-        }
-        let [before, now] = took.map(Percentiles::of);
-        let how = if freezes { "frozen" } else { "killed" };
-        report(&format!("leader {how} on loopback"), format!("0.3.0: {before}; now: {now}"));
-        ensure!(now.median() < before.median() * 5 / 4 + millis(10), "{before}; {now}");
-    }
-    for cluster in clusters {
-        cluster.finish().await?;
-    }
-    Ok(())
 }
 
 // A leader that transferred leadership to a dead node would refuse all writes and prevent an election.

@@ -1,5 +1,6 @@
 //! Elections and replication under kills, freezes, partitions and distance.
 
+mod beside_releases;
 mod busy;
 mod committed;
 mod distance;

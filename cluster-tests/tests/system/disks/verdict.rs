@@ -64,6 +64,11 @@ impl Site {
             !advice.contains("free disk space on") && !advice.contains("firewalls"),
             "{advice}"
         );
+        for stopped in (0..cluster.size()).filter(|node| cluster.pid(*node).is_none()) {
+            let dir = cluster.data_dir(stopped).display().to_string();
+            let recovery = cluster.command(&["recover", &dir])?;
+            ensure!(recovery.stderr.contains("needs no recovery"), "{recovery:?}");
+        }
         drop(frozen);
         write.await??;
         cluster.wait("n1 is ready", async || self.is_ready(0).await.ok()?.then_some(())).await?;

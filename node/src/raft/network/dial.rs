@@ -70,8 +70,10 @@ impl Dialer {
         if let Err(error) = socket::end_when_still(&stream) {
             tracing::debug!(%error, "only pings will notice that a connection stands still");
         }
-        let moved = meter.map(|meter| transfer::watch(&stream, meter)).transpose()?;
-        let (stream, key) = self.secure(stream, None, step).await?;
+        let moved = meter.clone().map(|meter| transfer::watch(&stream, meter)).transpose()?;
+        let secured = self.secure(stream, None, step).await;
+        meter.inspect(|meter| meter.note_handshake(&secured));
+        let (stream, key) = secured?;
         let (stream, keepalive_max) = match moved {
             Some(moved) => (metered(stream, moved), TRANSFER_PING_MAX),
             None => (stream, PING_MAX),

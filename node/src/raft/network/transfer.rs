@@ -3,8 +3,8 @@
 //! A proxy in front of a slow link fills its buffers, and then takes nothing for many seconds. To this end of the
 //! connection that looks like a standstill: `TCP_USER_TIMEOUT` also covers a closed window (tcp(7)), and pings wait
 //! behind the buffered bytes. Only the member can tell the difference. So a path counts as *buffered* once the member
-//! confirms new bytes while a ping is overdue, or when a connection is just being opened. The kernel's timeout is then
-//! off, also for the next connection, because each broken one leaves more useless bytes in the proxy.
+//! confirms new bytes while a ping is overdue. The kernel's timeout is then off, also for the next connection, because
+//! each broken one leaves more useless bytes in the proxy.
 
 use std::io;
 use std::net::Shutdown;
@@ -27,10 +27,7 @@ pub(super) fn watch(
     meter: Meter,
 ) -> io::Result<impl Fn(Direction, usize) + Send + use<>> {
     let (socket, read_at) = (SockRef::from(stream).try_clone()?, Mutex::new(runtime::now()));
-    let (mut confirmed, confirmed_at) = meter.confirmed();
-    if let Some(at) = confirmed_at.filter(|at| at.elapsed() < BUFFERED_AFTER) {
-        meter.note_buffered(at);
-    }
+    let mut confirmed = meter.confirmed().0;
     let watched = Arc::new(Watched { socket, meter, read_at });
     let weak = Arc::downgrade(&watched);
     runtime::spawn(async move {
@@ -75,7 +72,7 @@ impl Watched {
             Sign::Dead => return self.socket.shutdown(Shutdown::Both),
             Sign::Draining if more > 0 => {
                 self.meter.add(more);
-                self.meter.note_buffered(runtime::now());
+                self.meter.note_buffered();
             }
             Sign::Draining | Sign::Nothing => {}
         }

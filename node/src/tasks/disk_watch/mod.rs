@@ -134,15 +134,19 @@ impl Node {
 
 async fn look_at_disks(node: &Arc<Node>) {
     let finished = node.quota.finished();
+    let unread =
+        |alarm, error| node.alarms.raise(alarm, format!("{}: {error}", alarm::DISK_UNREAD));
     let own = match node.look_at_disk().await {
-        Ok(own) => own,
-        Err(error) => {
-            let text = format!("{}: {error}", alarm::DISK_UNREAD);
-            let hangs = error.kind() == io::ErrorKind::TimedOut;
-            return node.alarms.raise(if hangs { alarm::DISK_SLOW } else { alarm::DISK_LOW }, text);
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            return unread(alarm::DISK_SLOW, error);
         }
+        answered => answered,
     };
     node.alarms.clear_if(alarm::DISK_SLOW, |text| text.starts_with(alarm::DISK_UNREAD));
+    let own = match own {
+        Ok(own) => own,
+        Err(error) => return unread(alarm::DISK_LOW, error),
+    };
     if let Some(shortage) = node.store.room().shortage() {
         node.alarms.raise(alarm::DISK_LOW, shortage.to_string());
     } else if own.is_low {

@@ -41,7 +41,7 @@ pub(crate) async fn probe_links(node: Arc<Node>) {
     let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
         let due = node.peers.roster().others().into_iter().filter(|id| is_due(&node, *id));
-        probes.extend(due.filter(|id| probed.insert(*id)).map(|id| probe(&node.peers, id)));
+        probes.extend(due.filter(|id| probed.insert(*id)).map(|id| probe(&node, id)));
         let collect = async {
             while let Some(id) = probes.next().await {
                 probed.remove(&id);
@@ -58,22 +58,24 @@ pub(crate) async fn probe_links(node: Arc<Node>) {
 fn is_due(node: &Node, id: u64) -> bool {
     let (roster, term) = (node.peers.roster(), node.lead.borrow().term);
     roster.distances.has_answered_within(id, ANSWERED_WITHIN)
-        && (!is_busy(&node.peers, id) || roster.distances.is_narrow(id))
+        && (!is_busy(node, id) || roster.distances.is_narrow(id))
         && (!roster.distances.is_wide(id) || roster.followed.standstill(id, term) >= LOOK_EVERY)
 }
 
-async fn probe(peers: &Peers, id: u64) -> u64 {
-    let width = match measure(peers, id).await {
-        Width::Narrow { .. } if is_busy(peers, id) => Width::Unknown,
+async fn probe(node: &Node, id: u64) -> u64 {
+    let width = match measure(&node.peers, id).await {
+        Width::Narrow { .. } if is_busy(node, id) => Width::Unknown,
         width @ (Width::Narrow { .. } | Width::Wide | Width::Unknown) => width,
     };
-    peers.roster().distances.probed(id, width);
+    node.peers.roster().distances.probed(id, width);
     id
 }
 
-fn is_busy(peers: &Peers, id: u64) -> bool {
-    let meter = peers.roster().followed.meter(id);
-    meter.is_carrying() || meter.is_buffered()
+/// Whether the link carries large messages. Those that come in say nothing about entries that wait to go out.
+fn is_busy(node: &Node, id: u64) -> bool {
+    let (followed, term) = (&node.peers.roster().followed, node.lead.borrow().term);
+    let meter = followed.meter(id);
+    meter.is_delivering() || (meter.is_receiving() && followed.standstill(id, term).is_zero())
 }
 
 async fn measure(peers: &Peers, id: u64) -> Width {
