@@ -73,8 +73,8 @@ pub(crate) struct Facts {
 pub(crate) struct Follower {
     /// The term that its Raft instance has reached. It lags while Raft waits for the disk.
     pub(crate) raft_term: u64,
-    /// The age of the oldest write that its log has not synced.
-    pub(crate) unsynced_for: Duration,
+    /// How long its disk has finished nothing while a write waits.
+    pub(crate) hung_for: Duration,
     /// The term and the index of the last applied entry.
     pub(crate) applied_term: u64,
     pub(crate) applied: u64,
@@ -112,7 +112,7 @@ impl Follower {
     /// A follower that hears its leader must also be able to call it, and to answer from local state.
     fn obstacle(self, ready: &Ready, outlook: Outlook) -> Option<NotReady> {
         let leader = ready.leader;
-        let waits_for_disk = self.raft_term < ready.term || self.unsynced_for >= COMMIT_WAIT_MAX;
+        let waits_for_disk = self.raft_term < ready.term || self.hung_for >= COMMIT_WAIT_MAX;
         if let Some(slow) = ready.slow.clone().filter(|_| waits_for_disk) {
             Some(NotReady::Behind { leader, slow })
         } else if let Some(committed) = self.behind {

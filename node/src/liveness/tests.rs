@@ -139,7 +139,7 @@ impl Scenario {
         let failing = Some(args.time("failing")?).filter(|lasted| !lasted.is_zero());
         let follower = Follower {
             raft_term: args.number("raft-term", term)?,
-            unsynced_for: args.time("unsynced")?,
+            hung_for: args.time("hung")?,
             applied_term: args.number("applied-term", term)?,
             applied: 50,
             behind: args.has("behind").then_some(90),
