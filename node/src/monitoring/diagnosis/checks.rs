@@ -181,9 +181,14 @@ fn settings(cluster: &Cluster) -> Vec<Finding> {
 
 /// Lists the nodes' values, as in "50 on n1 and n2; 200 on n3". `None` if all nodes have the same value.
 fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<String> {
-    let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    values.for_each(|(value, node)| nodes.entry(value).or_default().push(node));
-    let parts = nodes.iter().map(|(value, nodes)| format!("{value} on {}", listed(nodes, "and")));
+    // The numbers in a value decide the order, because 0.10.0 sorts before 0.9.0 as text.
+    let mut nodes: BTreeMap<(Vec<u64>, &str), Vec<String>> = BTreeMap::new();
+    for (value, node) in values {
+        let numbers: Vec<u64> = value.split('.').map_while(|part| part.parse().ok()).collect();
+        nodes.entry((numbers, value)).or_default().push(node);
+    }
+    let parts =
+        nodes.iter().map(|((_, value), nodes)| format!("{value} on {}", listed(nodes, "and")));
     (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
