@@ -7,3 +7,4 @@ mod mixed;
 mod old_data;
 mod processors;
 mod rolling;
+mod way_back;
