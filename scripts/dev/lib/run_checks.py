@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from checks import chart, guarantees, inventory, runs, rust, source, summary
+from checks import chart, guarantees, inventory, previous, runs, rust, source, summary
 from checks.parts import Parts
 
 
@@ -36,6 +36,8 @@ def main(arguments: list[str]) -> int:
             chart.draw(Path(table))
         case ["guarantees"]:
             guarantees.write_page(Parts())
+        case ["previous-release", language]:
+            problems += previous.run(language)
         case ["verify"]:
             problems += source.undeclared_modules()
             problems += [*Parts().problems(), *guarantees.problems(Parts())]

@@ -1,0 +1,162 @@
+"""Runs the previous release's guides, examples and tests against this checkout.
+
+They run in a copy of the checkout in which the old files replace the new ones. So the old tests
+find the old guides and the new clients at their usual paths.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import tomllib
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+from checks import public, runs, rust
+
+FILE = Path(".config/previous-release.toml")
+UPGRADING = Path("docs/operating/upgrading.md")
+_OLD_PATHS = {
+    "python": ["docs", "examples", "python/examples", "python/tests"],
+    "rust": ["README.md", "client/examples", "cluster-tests", "docs", "examples"],
+}
+_CARGO_SELECTION = (
+    "--package holdfast-client --examples "
+    "--package holdfast-cluster-tests --test cluster --features holdfast-cluster-tests/system"
+)
+_OUTER_RUN = ["HOLDFAST_FIGURES", "HOLDFAST_PLAN", "HOLDFAST_SCALE", "PYTEST_ADDOPTS"]
+"""These variables are about this checkout's tests. The old ones run untimed, with small counts."""
+
+
+def run(language: str) -> list[str]:
+    """Runs the old programs of one language, and returns a message for each problem."""
+    rules = tomllib.loads(FILE.read_text("utf-8"))
+    version, commit = release()
+    target = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
+    server = Path(os.environ.get("HOLDFAST_BINARY") or target / "debug/holdfast").resolve()
+    if not server.is_file():
+        return [f"there is no server at {server}; build it, or set HOLDFAST_BINARY"]
+    copy = target / "previous-release" / language
+    _make_copy(copy, commit, _OLD_PATHS[language])
+    _set_environment(copy, server)
+    with contextlib.chdir(copy):
+        if language == "python":
+            wanted, problems = select(
+                dict(public.tests(Path())), rules["python"], rules["left-out"]
+            )
+            code = subprocess.call(["scripts/dev/test-python", *wanted])
+        else:
+            wanted, problems = rules["rust"], []
+            code = rust.cargo_test([*_CARGO_SELECTION.split(), "--", *wanted])
+    outcomes = _outcomes()
+    counts = Counter(outcomes.values())
+    print(f"{version}, {language}:", ", ".join(f"{n} {what}" for what, n in counts.items()))
+    if code and not counts["failed"]:
+        problems.append(f"the tests of {version} ended with exit code {code}")
+    differences = {
+        test: reason
+        for test, reason in rules["differences"].items()
+        if test.startswith("tests/") == (language == "python")
+    }
+    return [*problems, *judge(wanted, outcomes, differences, UPGRADING.read_text("utf-8"))]
+
+
+def release() -> tuple[str, str]:
+    """The version and the commit of the last release that is older than the workspace."""
+
+    def numbers(version: str) -> list[int]:
+        return [int(number) for number in version.partition("-")[0].split(".")]
+
+    own = tomllib.loads(Path("Cargo.toml").read_text("utf-8"))["workspace"]["package"]["version"]
+    lines = Path(".config/releases.txt").read_text("utf-8").splitlines()
+    releases = [line.split() for line in lines if not line.startswith("#")]
+    version, commit = [one for one in releases if numbers(one[0]) < numbers(own)][-1]
+    return version, commit
+
+
+def select(
+    tests: dict[str, bool], taken: list[str], left_out: dict[str, str]
+) -> tuple[list[str], list[str]]:
+    """The public tests whose longest matching entry does not leave them out, and any problems."""
+    entries = [*taken, *left_out]
+    kept = [
+        test
+        for test in tests
+        if max(filter(test.startswith, entries), key=len, default="") not in left_out
+    ]
+    wanted = [test for test in kept if tests[test]]
+    private = [test for test in kept if not tests[test]]
+    runs.file_of("private").write_text("".join(f"{test}\n" for test in private), "utf-8")
+    print(f"{len(wanted)} test functions run, and {FILE} leaves out {len(tests) - len(kept)}")
+    print(f"{len(private)} use a private name: {runs.file_of('private')}", flush=True)
+    unused = [one for one in left_out if not any(test.startswith(one) for test in tests)]
+    unused += [one for one in taken if not any(test.startswith(one) for test in wanted)]
+    return wanted, [f"{FILE}: nothing matches {one!r}" for one in unused]
+
+
+def judge(
+    wanted: list[str], outcomes: dict[str, str], differences: dict[str, str], upgrading: str
+) -> Iterator[str]:
+    """A message for each test that did not run, and each outcome that is not the expected one."""
+    for start in wanted:
+        if not any(test.startswith(start) for test in outcomes):
+            yield f"did not run: {start}"
+    for test, outcome in outcomes.items():
+        is_listed = test.startswith(tuple(differences))
+        if outcome == "skipped" or (outcome == "failed" and not is_listed):
+            yield f"{outcome}: {test}"
+    for start, reason in differences.items():
+        if {outcomes[test] for test in outcomes if test.startswith(start)} != {"failed"}:
+            yield f"{FILE}: this difference no longer occurs; remove it: {start}"
+        if not reason or reason not in upgrading:
+            yield f"{FILE}: {UPGRADING} does not say {reason!r}"
+
+
+def _make_copy(copy: Path, commit: str, old_paths: list[str]) -> None:
+    """Keeps the copy's own ``target``, with the environments and the build of the last run."""
+    if subprocess.call(["git", "cat-file", "-e", f"{commit}^{{commit}}"]):
+        raise SystemExit(f"the commit {commit} is not in the git history; use a full clone")
+    (copy / "target").mkdir(parents=True, exist_ok=True)
+    subprocess.check_call(["rm", "-rf", *(x for x in copy.iterdir() if x.name != "target")])
+    excluded = [f":!{path}" for path in old_paths]
+    for name in _git("ls-files", "--cached", "--others", "--exclude-standard", "--", *excluded):
+        if os.path.lexists(name):
+            (copy / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(name, copy / name, follow_symlinks=False)
+    present = _git("ls-tree", "--name-only", commit, *old_paths)
+    archive = subprocess.check_output(["git", "archive", commit, *present])
+    # New times, or cargo could mistake one release's tests for the other's.
+    subprocess.run(["tar", "-xm", "-C", copy], input=archive, check=True)
+
+
+def _git(command: str, *arguments: str) -> list[str]:
+    return subprocess.check_output(["git", command, "-z", *arguments], text=True).split("\0")[:-1]
+
+
+def _set_environment(copy: Path, server: Path) -> None:
+    """Gives the old tests a run of their own, in which a skip is a failure."""
+    directory = copy / "run"
+    directory.mkdir()
+    (directory / "results").touch()
+    for name in _OUTER_RUN:
+        os.environ.pop(name, None)
+    os.environ.update(
+        CI="true",
+        CARGO_TARGET_DIR=str(copy / "target"),
+        HOLDFAST_BINARY=str(server),
+        HOLDFAST_RUN=str(directory),
+        HOLDFAST_RESULTS=str(directory / "results"),
+        HOLDFAST_SKIPS=str(directory / "skips"),
+    )
+
+
+def _outcomes() -> dict[str, str]:
+    """The worst outcome of each test. Each release records other stages, so those are ignored."""
+    results = [json.loads(line) for line in runs.lines("results")]
+    ended = [one for one in results if one["outcome"] in ("failed", "skipped", "passed")]
+    ended.sort(key=lambda one: -runs.OUTCOMES.index(one["outcome"]))
+    return {one["test"].partition(" ")[2]: one["outcome"] for one in ended}
