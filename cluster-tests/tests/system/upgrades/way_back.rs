@@ -48,8 +48,9 @@ async fn there_and_back(release: &str) -> anyhow::Result<()> {
     for pair in &mut pairs {
         pair.owner.signal(Signal::TERM)?;
         ensure!(started(&mut pair.standby).await? > pair.fence);
+        pair.standby.signal(Signal::TERM)?;
+        ensure!(timeout(HANG, pair.standby.lines.recv()).await?.is_none());
     }
-    drop(pairs);
     report(
         &format!("upgrade from {release} and back"),
         format!("{written} writes, 0 failed; 0 of 4 masters interrupted"),
