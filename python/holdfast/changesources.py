@@ -276,5 +276,5 @@ def _name_and_token(text: str) -> tuple[str, int]:
     arguments.check("text", text, "str")
     name, _, token = trimmed(text).rpartition(":")
     if not (name and token.isascii() and token.isdigit() and int(token) < 2**64):
-        raise ValueError(f"{text!r} is malformed; write a fence as git-main:12")
+        raise ValueError(f"{text!r} is not a fence; write one as git-main:12")
     return name, int(token)

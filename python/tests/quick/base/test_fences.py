@@ -110,7 +110,7 @@ def test_a_view_never_drops_its_fence(client, object_id, fences):
 
 def test_parsing_guesses_nothing(client):
     for text in ["", "12", ":12", "a:", "a:-1", f"a:{2**64}"]:
-        with pytest.raises(ValueError, match="malformed"):
+        with pytest.raises(ValueError, match="not a fence"):
             LockFence.parse(text)
     with pytest.raises(StaleFence):
         client.changesources.parse_fence("unknown:1")
