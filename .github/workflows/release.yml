@@ -15,7 +15,8 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    # The server is compiled twice, for profile-guided optimisation.
+    timeout-minutes: 150
     container:
       image: rust:1.95-bookworm
       options: --init

@@ -46,7 +46,8 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.prepare.outputs.parts) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    # The part `package` compiles the server twice, after the build that all parts share.
+    timeout-minutes: 210
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
