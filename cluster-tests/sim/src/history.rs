@@ -223,12 +223,10 @@ pub struct Written {
 pub struct Look {
     /// The moment.
     pub at: Duration,
-    /// The highest index that a running node had applied.
-    pub applied: u64,
+    /// The last index that each running node had applied.
+    pub applied: BTreeMap<u64, u64>,
     /// The term of the leader, if it took calls.
     pub served_term: Option<u64>,
-    /// The nodes that had applied far fewer entries. Their reads wait, so they need not be ready.
-    pub behind: BTreeSet<u64>,
     /// The nodes that were ready.
     pub ready: BTreeSet<u64>,
     /// The nodes whose verdict was healthy or degraded.

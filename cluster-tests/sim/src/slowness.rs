@@ -29,8 +29,6 @@ const SYNCS_MAX: u32 = 15;
 const OBSERVED_FOR: Duration = Duration::from_secs(15);
 /// The pause between two writes of a writer, and between two looks at the nodes.
 const STEP: Duration = Duration::from_millis(500);
-/// A follower takes about so many appends for each sync. With a longer backlog, it falls behind a quicker majority.
-const BEHIND_ENTRIES: u64 = 64;
 
 /// The lasting faults of a run.
 #[derive(Clone, Debug)]
@@ -128,7 +126,7 @@ impl Slowness {
             (seen.upset, seen.sound) = (upset, sound);
             seen.pause_max = has_majority.then_some(pause_max);
             seen.terms = latest_term(world).saturating_sub(term);
-            seen.terms_max = 2 * self.changes_max(world.ids().len());
+            seen.terms_max = 2 * self.changes_max(world.ids().len(), before_large);
         });
         Ok(())
     }
@@ -174,8 +172,10 @@ impl Slowness {
     }
 
     /// How often the leader may change: for the upset, and away from a disk that is worse than the others.
-    fn changes_max(&self, nodes: usize) -> u64 {
-        let is_uneven = !self.hung.is_empty() || (1..nodes).contains(&self.slow.len());
+    fn changes_max(&self, nodes: usize, before_large: Duration) -> u64 {
+        // If the large write is the first to meet the slow disks, the followers have nothing to sync, and look quick.
+        let is_hidden = self.is_throttled && before_large < self.sync;
+        let is_uneven = is_hidden || !self.hung.is_empty() || (1..nodes).contains(&self.slow.len());
         u64::from(self.upset != Upset::Nothing) + u64::from(is_uneven)
     }
 }
@@ -207,15 +207,11 @@ async fn look(shared: Shared, ends: Duration) {
         let those = |is_so: fn(&World, u64) -> bool| {
             world.ids().into_iter().filter(|id| is_so(world, *id)).collect()
         };
-        let applied = |id| Some(world.applied(id)?.header().applied?.index);
+        let applied = |id| Some((id, world.applied(id)?.header().applied?.index));
         let leader = world.leader().and_then(|id| world.lead(id));
-        let latest = world.ids().into_iter().filter_map(applied).max().unwrap_or(0);
-        let is_behind =
-            |id: &u64| applied(*id).is_some_and(|index| index + BEHIND_ENTRIES < latest);
         let look = Look {
             at: sim::now(),
-            applied: latest,
-            behind: world.ids().into_iter().filter(is_behind).collect(),
+            applied: world.ids().into_iter().filter_map(applied).collect(),
             served_term: leader.filter(|lead| lead.leader.is_some()).map(|lead| lead.term),
             ready: those(World::is_ready),
             writable: those(World::says_writes_work),

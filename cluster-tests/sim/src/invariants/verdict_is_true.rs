@@ -6,20 +6,24 @@ use std::time::Duration;
 use crate::History;
 use crate::history::{Look, UnderSlowness};
 
-/// After this long without a commit, no node says that writes work: ten seconds, and a lag of two.
-const STOPPED_AFTER: Duration = Duration::from_secs(12);
+/// How long the nodes may take to notice that writes have stopped, or that they work again.
+const LAG_MAX: Duration = Duration::from_secs(2);
+/// After this long without a commit, no node says that writes work.
+const STOPPED_AFTER: Duration = Duration::from_secs(10).saturating_add(LAG_MAX);
 /// A node says that writes work once they have done so for this long, under one leader and without an upset.
 const WORKING_AFTER: Duration = Duration::from_secs(10);
 /// Writes work if no acknowledgement is longer in coming: ten seconds, less the error of the nodes' measurement.
 const WRITE_MAX: Duration = Duration::from_secs(9);
+/// A follower takes about so many appends for each sync. With a longer backlog, it falls behind a quicker majority.
+const BEHIND_ENTRIES: u64 = 64;
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let Some(seen) = &history.under_slowness else { return Vec::new() };
     let mut found = Vec::new();
     let (mut committed, mut calm) = ((0, seen.began), (None, seen.upset));
     for look in &seen.looks {
-        if look.applied > committed.0 {
-            committed = (look.applied, look.at);
+        if latest(look) > committed.0 {
+            committed = (latest(look), look.at);
         }
         if look.served_term.is_none() || look.served_term != calm.0 {
             calm = (look.served_term, look.at.max(seen.upset));
@@ -29,9 +33,11 @@ pub(super) fn check(history: &History) -> Vec<String> {
         {
             found.push(format!("nothing is committed since {:?}, but {look:?}", committed.1));
         }
-        let serving = &look.ready | &look.behind;
-        let denies = |node: &&u64| !(serving.contains(node) && look.writable.contains(node));
-        if look.at > calm.1 + WORKING_AFTER {
+        let denies = |node: &&u64| {
+            !(look.writable.contains(node)
+                && (look.ready.contains(node) || has_lagged(seen, **node, look)))
+        };
+        if look.at > calm.1 + WORKING_AFTER && !is_a_write_overdue(seen, look) {
             let wrong =
                 seen.sound.iter().filter(denies).filter(|node| writes_work(seen, **node, look));
             found.extend(wrong.map(|node| format!("writes work through n{node}, but {look:?}")));
@@ -45,4 +51,29 @@ fn writes_work(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
     let writes =
         seen.written.iter().filter(|it| it.node == node && it.answered + WORKING_AFTER > look.at);
     writes.take_while(|it| it.answered - it.sent < WRITE_MAX).any(|it| it.answered > look.at)
+}
+
+/// Whether a write has waited too long at the time of the look. That counts for all nodes, wherever it was sent.
+fn is_a_write_overdue(seen: &UnderSlowness, look: &Look) -> bool {
+    let mut writes = seen.written.iter().filter(|it| seen.sound.contains(&it.node));
+    writes.any(|it| it.sent + WRITE_MAX <= look.at && look.at <= it.answered + LAG_MAX)
+}
+
+/// Whether `node` has a long backlog, or has lately needed more than `WRITE_MAX` to apply a commit. Writes pass through a
+/// slow follower of a quick majority, but its reads wait, so it need not be ready.
+fn has_lagged(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
+    let lacks =
+        |look: &Look, index| look.applied.get(&node).is_some_and(|applied| *applied < index);
+    let committed_long_before = |later: &Look| {
+        seen.looks.iter().rfind(|it| it.at + WRITE_MAX <= later.at).map_or(0, latest)
+    };
+    let mut recent =
+        seen.looks.iter().filter(|it| it.at <= look.at && it.at + WORKING_AFTER >= look.at);
+    lacks(look, latest(look).saturating_sub(BEHIND_ENTRIES))
+        || recent.any(|it| lacks(it, committed_long_before(it)))
+}
+
+/// The highest index that a node has applied.
+fn latest(look: &Look) -> u64 {
+    look.applied.values().copied().max().unwrap_or(0)
 }
