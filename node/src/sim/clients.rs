@@ -15,7 +15,6 @@ use crate::request::propose::WriteFailed;
 use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::members::Refused;
-use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// The machine id that all clients share on the simulated network.
 const CLIENTS: u64 = 0;
@@ -187,7 +186,7 @@ async fn within<T>(
 /// Forwards a watch's items until the client is gone, or the node ends the watch.
 async fn hand_out(node: Arc<Node>, mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
     loop {
-        let found = match watch.next(STALE_CHECK_EVERY).await {
+        let found = match watch.next(node.stale_check_in()).await {
             Step::Changes(run) => {
                 let mut found = Vec::new();
                 for revision in run.revisions {

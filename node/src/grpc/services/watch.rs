@@ -18,7 +18,6 @@ use crate::grpc::status::WatchEnded;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime;
-use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// By default, a watch that has had no events for this long sends an empty response with the current revision.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
@@ -106,13 +105,14 @@ impl Watcher {
         let begin = runtime::now();
         let ended = loop {
             let idle = self.progress.saturating_sub(begin.elapsed());
+            let check_in = self.feed.node.stale_check_in();
             let step = tokio::select! {
-                step = watch.next(idle.min(STALE_CHECK_EVERY)) => step,
+                step = watch.next(idle.min(check_in)) => step,
                 status = self.feed.closed() => return Err(status),
             };
             let run = match step {
                 Step::Idle if self.feed.node.is_stale() => break WatchEnded::OutOfTouch,
-                Step::Idle if idle > STALE_CHECK_EVERY => continue,
+                Step::Idle if idle > check_in => continue,
                 Step::Idle => return Ok(Vec::new()),
                 Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
                 // A restarted node has no history, so the client can resume there only from the newest revision.

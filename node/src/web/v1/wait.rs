@@ -25,7 +25,6 @@ use crate::monitoring::words::millis;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime::{self, Instant};
-use crate::tasks::readiness::STALE_CHECK_EVERY;
 
 /// Maximum wait of one request. Proxies end idle requests much sooner.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -167,11 +166,12 @@ impl Subject<'_> {
         let mut last = None;
         loop {
             let left = end.saturating_duration_since(runtime::now());
-            let step = watch.next(left.min(STALE_CHECK_EVERY)).await;
+            let check_in = node.stale_check_in();
+            let step = watch.next(left.min(check_in)).await;
             *cursor = watch.cursor();
             let run = match step {
                 Step::Changes(run) => run,
-                Step::Idle if left <= STALE_CHECK_EVERY => return Ok(false),
+                Step::Idle if left <= check_in => return Ok(false),
                 Step::Idle if !node.is_stale() => continue,
                 Step::Idle => {
                     let cause = "this node has lost contact with the leader, or lags".to_owned();
