@@ -44,6 +44,9 @@ pub(crate) const STANDSTILL_MAX: Duration = seconds(10);
 /// The same after a failed transfer, if the link loses large packets or the last leader has failed too. The usual limit
 /// outlasts most leases.
 pub(crate) const KNOWN_FAULT_STANDSTILL_MAX: Duration = seconds(1);
+/// How long a node asks for no votes over links that lose large packets. It would be a poor leader, but its log may make
+/// it the only possible one. Distant nodes need most of this time for an election.
+pub(crate) const STAND_BACK: Duration = seconds(3);
 /// Once an entry has waited this long, followers hold repeated large writes back. Clients repeat them after 2 s.
 pub(crate) const SLOW_COMMIT: Duration = seconds(1);
 /// Once an entry has waited this long for its commit, writes count as stopped. It is a client's default timeout.

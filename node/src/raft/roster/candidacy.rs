@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use crate::liveness::timers::STAND_BACK;
 use crate::runtime::{self, Instant, locked};
 
 /// How many round trips a node waits for its last leader, or for the candidate that it voted for. TCP needs about two
@@ -42,16 +43,23 @@ struct Inner {
     campaigns: (u64, u64),
     /// The voters that have not yet answered a request for their vote, with its term.
     voting: BTreeMap<u64, u64>,
-    /// For each candidate: the term and the time of the last pre-vote that this node has granted it.
-    granted: BTreeMap<u64, (u64, Instant)>,
+    /// For each candidate: the last term that it may be about to claim or to make needless, and when that was learned.
+    rivals: BTreeMap<u64, (u64, Instant)>,
+    /// When this node first held back a pre-vote in `stands_back`, since it last knew a leader or stood.
+    stands_back_since: Option<Instant>,
 }
 
 impl Candidacy {
     /// Records that `node` is the leader, or is about to become the leader.
     pub(crate) fn await_leader(&self, node: u64) {
         let mut inner = locked(&self.0);
-        inner.awaited = Some((node, runtime::now()));
+        (inner.awaited, inner.stands_back_since) = (Some((node, runtime::now())), None);
         inner.voting.clear();
+    }
+
+    /// Returns whether to hold back a pre-vote on a link that loses large packets, so that other candidates go first.
+    pub(crate) fn stands_back(&self) -> bool {
+        locked(&self.0).stands_back_since.get_or_insert_with(runtime::now).elapsed() < STAND_BACK
     }
 
     /// Stops waiting for a leader whose process has exited.
@@ -98,6 +106,7 @@ impl Candidacy {
         inner.voting.insert(voter, term);
         if term > inner.campaigns.0 {
             inner.campaigns = (term, inner.campaigns.1 + 1);
+            inner.stands_back_since = None;
         }
     }
 
@@ -106,16 +115,17 @@ impl Candidacy {
         locked(&self.0).voting.retain(|id, asked| (*id, *asked) != (voter, term));
     }
 
-    /// Records that this node has granted a pre-vote for `term`.
-    pub(crate) fn grants(&self, candidate: u64, term: u64) {
-        locked(&self.0).granted.insert(candidate, (term, runtime::now()));
+    /// Records a candidate to check on before this node stands in `term`. It has asked for a pre-vote in that term, or
+    /// for a vote in the term before. This node's answer does not matter, because the others may grant it.
+    pub(crate) fn note_rival(&self, candidate: u64, term: u64) {
+        locked(&self.0).rivals.insert(candidate, (term, runtime::now()));
     }
 
-    /// The candidates that have got this node's pre-vote for `term` within `recent`.
+    /// The rivals for `term` that were noted within `recent`.
     pub(crate) fn rivals(&self, term: u64, recent: Duration) -> Vec<u64> {
         let inner = locked(&self.0);
         let rivals =
-            inner.granted.iter().filter(|(_, (asked, at))| *asked == term && at.elapsed() < recent);
+            inner.rivals.iter().filter(|(_, (asked, at))| *asked == term && at.elapsed() < recent);
         rivals.map(|(id, _)| *id).collect()
     }
 
@@ -182,6 +192,16 @@ mod tests {
         assert!(!candidacy.may_ask(2, trips));
         candidacy.leader_ended();
         assert!(candidacy.may_ask(2, trips));
+    }
+
+    #[test]
+    fn a_node_with_narrow_links_stands_back_for_a_limited_time_after_each_leader() {
+        let candidacy = Candidacy::default();
+        assert!(candidacy.stands_back());
+        locked(&candidacy.0).stands_back_since = Some(runtime::now() - STAND_BACK);
+        assert!(!candidacy.stands_back());
+        candidacy.await_leader(1);
+        assert!(candidacy.stands_back());
     }
 
     #[test]
