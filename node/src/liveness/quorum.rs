@@ -37,8 +37,10 @@ pub(crate) enum Progress {
     Moving,
     /// They stand still, but another leader would do no better: the link shows no fault, or the last leader failed too.
     Stuck,
-    /// They stand still on a link that fails.
+    /// They stand still, and their transfer fails: for the link, or because the member's disk takes nothing.
     Blocked,
+    /// They stand still on a link that loses large packets.
+    Narrow,
 }
 
 /// The facts from which a member's [`Contact`] follows.
@@ -112,7 +114,9 @@ impl Transfer {
         let is_long = standstill >= STANDSTILL_MAX;
         let is_broken = has_failed && standstill >= KNOWN_FAULT_STANDSTILL_MAX;
         // A proxy accepts the bytes that it cannot pass on, so on a narrow link a transfer may take long to fail.
-        if (is_long && (has_failed || is_narrow)) || (is_broken && is_narrow) {
+        if is_narrow && (is_long || is_broken) {
+            Progress::Narrow
+        } else if is_long && has_failed {
             Progress::Blocked
         } else if is_long || (is_broken && follows_failure) {
             Progress::Stuck
@@ -122,12 +126,20 @@ impl Transfer {
     }
 }
 
+impl Progress {
+    /// Whether another leader might do better.
+    fn has_failed(self) -> bool {
+        matches!(self, Progress::Blocked | Progress::Narrow)
+    }
+}
+
 impl View<'_> {
     /// Asks for the members' reports only if the leader has no quorum.
     pub(crate) fn decide(&self, reports: impl FnOnce() -> Vec<Report>) -> Decision {
-        let is_served = self.is_quorum(&self.those(|contact, progress| {
-            contact == Contact::Following && progress != Progress::Blocked
-        }));
+        let is_served = self
+            .is_quorum(&self.those(|contact, progress| {
+                contact == Contact::Following && !progress.has_failed()
+            }));
         let paused = if is_served { BTreeSet::new() } else { self.held_back(&reports()) };
         let storing = self.those(|contact, progress| {
             !matches!(contact, Contact::Hung | Contact::Lost) && progress == Progress::Moving
@@ -143,15 +155,16 @@ impl View<'_> {
     /// The followers that this leader's heartbeats keep from an election that could succeed.
     fn held_back(&self, reports: &[Report]) -> BTreeSet<u64> {
         let mut useless = self.those(|contact, _| matches!(contact, Contact::Busy | Contact::Hung));
-        // A transfer also fails if the member's disk takes nothing.
+        // An alarm outlasts the disk's fault, so it counts only where nothing else explains the standstill.
+        let unexplained = self.those(|_, it| matches!(it, Progress::Stuck | Progress::Blocked));
         let alarmed = reports.iter().filter(|it| it.has_disk_alarm).map(|it| it.node).collect();
-        useless.extend(self.standing_still().intersection(&alarmed));
+        useless.extend(unexplained.intersection(&alarmed));
         let could_win = |report: &&Report| {
             let Some(&(Contact::Following, progress)) = self.members.get(&report.node) else {
                 return false;
             };
             let mut votes = &(&report.reaches | &[report.node].into()) - &useless;
-            if progress == Progress::Blocked {
+            if progress.has_failed() {
                 // This leader would not vote for a member that lacks its entries.
                 votes.remove(&self.leader);
             }
