@@ -1,6 +1,7 @@
 //! Under lasting slowness, the verdict and readiness agree with whether writes commit within ten seconds.
 // guarantee: one-health-verdict
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::History;
@@ -57,6 +58,18 @@ fn writes_work(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
 fn is_a_write_overdue(seen: &UnderSlowness, look: &Look) -> bool {
     let mut writes = seen.written.iter().filter(|it| seen.sound.contains(&it.node));
     writes.any(|it| it.sent + WRITE_MAX <= look.at && look.at <= it.answered + LAG_MAX)
+        || is_an_own_entry_overdue(seen, look)
+}
+
+/// The same for the leader's own entries, which no client sees. An entry that has just missed a sync is committed by the
+/// next but one, so it may be overdue if `WRITE_MAX` has passed with fewer than two commits.
+fn is_an_own_entry_overdue(seen: &UnderSlowness, look: &Look) -> bool {
+    let commits_before = |end: Duration| {
+        let within = seen.looks.iter().filter(|it| it.at <= end && it.at + WRITE_MAX >= end);
+        within.map(latest).collect::<BTreeSet<_>>().len() - 1
+    };
+    let mut recent = seen.looks.iter().filter(|it| it.at <= look.at && it.at + LAG_MAX >= look.at);
+    recent.any(|it| commits_before(it.at) < 2)
 }
 
 /// Whether `node` has a long backlog, or has lately needed more than `WRITE_MAX` to apply a commit. Writes pass through a
