@@ -1,4 +1,5 @@
-//! With the production timeouts, a leader stays the leader while other work saturates all CPUs.
+//! With the production timeouts, a leader stays the leader while other work saturates all CPUs, and no node reports an
+//! outage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, report, scale};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+use crate::system::monitoring::metrics::Exposition;
 
 const WRITERS: usize = 64;
 /// Minimum number of writes per writer.
@@ -14,7 +17,7 @@ const WRITES_MIN: u64 = 5;
 /// Buffer size for the CPU load generator. It exceeds every CPU cache, so the load waits for memory as a compiler does.
 const WORK_BYTES: usize = 64 << 20;
 
-// guarantee: leader-failover
+// guarantee: leader-failover, one-health-verdict
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
 async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
@@ -51,11 +54,13 @@ async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
             anyhow::Ok(count)
         })
     });
-    let writers = futures::future::join_all(writers).await;
+    let (writers, verdicts) =
+        tokio::join!(futures::future::join_all(writers), reports_no_outage(&cluster, until));
     is_over.store(true, Ordering::Relaxed);
     for compiler in compilers {
         compiler.join().expect("it only counts");
     }
+    verdicts?;
     let mut writes = 0;
     for writer in writers {
         writes += writer?.context("a write failed")?;
@@ -67,4 +72,16 @@ async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
     );
     ensure!(elections == 0, "{elections} elections");
     Arc::into_inner(cluster).context("all writers have ended")?.finish().await
+}
+
+async fn reports_no_outage(cluster: &Cluster, until: Instant) -> anyhow::Result<()> {
+    while Instant::now() < until {
+        sleep(Duration::from_secs(1)).await;
+        for node in cluster.running() {
+            let shown = Exposition::of(cluster, node).await?;
+            let outage = shown.value(r#"holdfast_cluster_verdict{verdict="no-quorum"}"#);
+            ensure!(outage == Some(0.0), "the verdict no-quorum is {outage:?} at n{}", node + 1);
+        }
+    }
+    Ok(())
 }
