@@ -225,6 +225,8 @@ pub struct Look {
     pub at: Duration,
     /// The last index that each running node had applied.
     pub applied: BTreeMap<u64, u64>,
+    /// The index at which the leader's log ended; 0 without a leader.
+    pub logged: u64,
     /// The term of the leader, if it took calls.
     pub served_term: Option<u64>,
     /// The nodes that were ready.

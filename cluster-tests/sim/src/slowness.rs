@@ -212,6 +212,7 @@ async fn look(shared: Shared, ends: Duration) {
         let look = Look {
             at: sim::now(),
             applied: world.ids().into_iter().filter_map(applied).collect(),
+            logged: world.leader().and_then(|id| world.logged(id)).unwrap_or(0),
             served_term: leader.filter(|lead| lead.leader.is_some()).map(|lead| lead.term),
             ready: those(World::is_ready),
             writable: those(World::says_writes_work),

@@ -1,7 +1,6 @@
 //! Under lasting slowness, the verdict and readiness agree with whether writes commit within ten seconds.
 // guarantee: one-health-verdict
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::History;
@@ -58,32 +57,37 @@ fn writes_work(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
 fn is_a_write_overdue(seen: &UnderSlowness, look: &Look) -> bool {
     let mut writes = seen.written.iter().filter(|it| seen.sound.contains(&it.node));
     writes.any(|it| it.sent + WRITE_MAX <= look.at && look.at <= it.answered + LAG_MAX)
-        || is_an_own_entry_overdue(seen, look)
+        || is_an_entry_overdue(seen, look)
 }
 
-/// The same for the leader's own entries, which no client sees. An entry that has just missed a sync is committed by the
-/// next but one, so it may be overdue if `WRITE_MAX` has passed with fewer than two commits.
-fn is_an_own_entry_overdue(seen: &UnderSlowness, look: &Look) -> bool {
-    let commits_before = |end: Duration| {
-        let within = seen.looks.iter().filter(|it| it.at <= end && it.at + WRITE_MAX >= end);
-        within.map(latest).collect::<BTreeSet<_>>().len() - 1
-    };
-    let mut recent = seen.looks.iter().filter(|it| it.at <= look.at && it.at + LAG_MAX >= look.at);
-    recent.any(|it| commits_before(it.at) < 2)
+/// The same for any entry in the leader's log, including its own, which no client sees.
+fn is_an_entry_overdue(seen: &UnderSlowness, look: &Look) -> bool {
+    lately(seen, look, LAG_MAX)
+        .any(|it| long_before(seen, it).is_some_and(|old| old.logged > latest(it)))
 }
 
-/// Whether `node` has a long backlog, or has lately needed more than `WRITE_MAX` to apply a commit. Writes pass through a
+/// Whether `node` has lately had a long backlog, or needed more than `WRITE_MAX` to apply a commit. Writes pass through a
 /// slow follower of a quick majority, but its reads wait, so it need not be ready.
 fn has_lagged(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
-    let lacks =
-        |look: &Look, index| look.applied.get(&node).is_some_and(|applied| *applied < index);
-    let committed_long_before = |later: &Look| {
-        seen.looks.iter().rfind(|it| it.at + WRITE_MAX <= later.at).map_or(0, latest)
-    };
-    let mut recent =
-        seen.looks.iter().filter(|it| it.at <= look.at && it.at + WORKING_AFTER >= look.at);
-    lacks(look, latest(look).saturating_sub(BEHIND_ENTRIES))
-        || recent.any(|it| lacks(it, committed_long_before(it)))
+    lately(seen, look, WORKING_AFTER).any(|it| {
+        let due =
+            long_before(seen, it).map_or(0, latest).max(latest(it).saturating_sub(BEHIND_ENTRIES));
+        it.applied.get(&node).is_some_and(|applied| *applied < due)
+    })
+}
+
+/// This look, and those in the time `span` before it.
+fn lately<'a>(
+    seen: &'a UnderSlowness,
+    look: &'a Look,
+    span: Duration,
+) -> impl Iterator<Item = &'a Look> {
+    seen.looks.iter().filter(move |it| it.at <= look.at && it.at + span >= look.at)
+}
+
+/// The last look that is `WRITE_MAX` older than this one.
+fn long_before<'a>(seen: &'a UnderSlowness, look: &Look) -> Option<&'a Look> {
+    seen.looks.iter().rfind(|it| it.at + WRITE_MAX <= look.at)
 }
 
 /// The highest index that a node has applied.
