@@ -28,7 +28,10 @@ const NEEDS: &str = "more bytes of disk space";
 
 /// Starts a site, stores items, and then fills its disks.
 async fn on_full_disks(plan: Plan) -> anyhow::Result<Option<Site>> {
-    let (bytes, free) = scale((150_000_000, 76), (60_000_000, 24));
+    // A purge takes several steps, so one log file may still go after the last fill. Even with that space and the
+    // ballast, a new copy of two fifths of these bytes must not fit, if they are bodies.
+    let (bytes, free, purged_log) =
+        scale((150_000_000, 76, 90_000_000), (80_000_000, 24, 25 * MIB));
     let Some(mut site) = Site::start(plan).await? else { return Ok(None) };
     ensure!(site.write(0..usize::try_from(bytes)? / plan.item_bytes, 0).await?.is_none());
     for (node, disk) in site.disks.iter().take(plan.nodes).enumerate() {
@@ -38,7 +41,7 @@ async fn on_full_disks(plan: Plan) -> anyhow::Result<Option<Site>> {
         // The log shrinks as the disk fills up, which frees space once.
         fill(&disk.path(), free * MIB)?;
         let log = site.cluster.data_dir(node).join("raft-log");
-        let is_purged = async || bytes_below(&log).ok().filter(|it| *it < bytes * 3 / 5);
+        let is_purged = async || bytes_below(&log).ok().filter(|it| *it < purged_log);
         site.cluster.wait("the log is purged", is_purged).await?;
         std::fs::remove_file(disk.path().join("filler"))?;
         fill(&disk.path(), free * MIB)?;
