@@ -162,11 +162,11 @@ fn disks_that_are_slow_or_small() {
 #[test]
 fn releases_are_listed_oldest_first() {
     let upgraded = |scene: &mut Scene| {
-        scene.report(1).version = "0.10.0".to_owned();
-        scene.report(2).version = "1.0.0".to_owned();
+        scene.report(2).version = "0.10.0".to_owned();
         scene.report(3).version = "0.9.0".to_owned();
+        scene.reached.truncate(1);
     };
-    finds(upgraded, 1, &["version: …0.9.0 on n3; 0.10.0 on n1; 1.0.0 on n2"]);
+    finds(upgraded, 1, &["version: …0.1.0 on n1; 0.9.0 on n3; 0.10.0 on n2", "note caller"]);
 }
 
 #[test]
