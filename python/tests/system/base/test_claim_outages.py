@@ -123,6 +123,8 @@ def test_claim_cancelled_before_its_answer_is_undone(hidden_cluster, direct, lea
     claiming = task.start(lease._core.claim(source))
     wait_until(lambda: token_of(direct, source), "it is granted")
     assert claiming.cancel()
+    # The client's thread might otherwise see the answer before the cancellation.
+    wait_until(lambda: lease._core.claims._running, "the clean-up has begun")
     hidden_cluster.proxies.flow(down=Flow.PASS)
     wait_until_tidy(lease)
     assert token_of(direct, source) is None

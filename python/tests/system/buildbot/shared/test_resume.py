@@ -8,6 +8,7 @@ One kill interrupts a build of each case. The master has no standby, and returns
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import signal
 import subprocess
@@ -60,6 +61,8 @@ NAMES = [*KILLED, *LOSING, "plain", "tidy", "key", "reflash", "pause", "wide"]
 RECORDS = (
     "SELECT value_json FROM object_state JOIN objects o ON id = objectid AND o.name = 'progress'"
 )
+UNCONFIRMED_START = re.compile(r"BuildStep\.failed.*\n.*\n(?:\t .*\n)+\t\S+\.PBConnectionLost")
+"""Buildbot logs this if a worker dies before it has confirmed the start of a command."""
 
 
 def start_worker(farm, name, nth=0):
@@ -317,7 +320,8 @@ def test_records_end_with_their_requests(stopped):
     stopped.wait(lambda: not stopped.sql(RECORDS), "the records are deleted")
     # Buildbot logs the lost connections of workers.
     assert "[holdfast] while" not in host.log()
-    assert "Traceback (most recent" not in BUILDBOTS_RACE.sub("", host.log())
+    log = UNCONFIRMED_START.sub("", BUILDBOTS_RACE.sub("", host.log()))
+    assert "Traceback (most recent" not in log
 
 
 @pytest.mark.full
