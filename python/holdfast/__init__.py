@@ -35,7 +35,7 @@ from holdfast.errors import (
     Unavailable,
 )
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 """The release, as ``holdfast version`` prints it."""
 
 __all__ = [
