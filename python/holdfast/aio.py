@@ -14,10 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from holdfast import (
-    _json_object,
-    _named_lock,
-    _standby,
-    _turn,
     changesources,
     cluster,
     held_claim,
@@ -29,11 +25,11 @@ from holdfast import (
     transfer,
     watch,
 )
-from holdfast._candidate import Settings
 from holdfast._engine import task
 from holdfast._engine.task import wait
-from holdfast._entering import Opening, enterable
-from holdfast._flavour import (
+from holdfast._facade import json_object as _json_object
+from holdfast._facade.entering import Opening, enterable
+from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClaimFacade,
     ClientFacade,
@@ -51,7 +47,11 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import named_lock as _named_lock
+from holdfast._lease import standby as _standby
+from holdfast._lease import turn as _turn
+from holdfast._lease.candidate import Settings
 from holdfast.errors import LockTaken, Unavailable
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
-    from holdfast._holding import Holding
+    from holdfast._lease.holding import Holding
     from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
     from holdfast.follow import Batch

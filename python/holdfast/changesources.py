@@ -13,8 +13,8 @@ import contextlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Union
 
-from holdfast import _ledger
 from holdfast._engine import arguments
+from holdfast._lease import ledger as _ledger
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
@@ -22,8 +22,8 @@ from holdfast.masters import malformed
 
 if TYPE_CHECKING:
     from holdfast._call import Call, Req
-    from holdfast._claims import Claims
     from holdfast._engine.context import Context
+    from holdfast._lease.claims import Claims
 
 
 @dataclass(frozen=True)

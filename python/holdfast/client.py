@@ -8,24 +8,10 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast import (
-    _json_object,
-    _named_lock,
-    _standby,
-    _turn,
-    changesources,
-    cluster,
-    lease,
-    locks,
-    masters,
-    removal,
-    state,
-    transfer,
-    watch,
-)
-from holdfast._candidate import Settings
+from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import loop, task, waiting
-from holdfast._flavour import (
+from holdfast._facade import json_object as _json_object
+from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClaimFacade,
     ClientFacade,
@@ -43,7 +29,11 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import named_lock as _named_lock
+from holdfast._lease import standby as _standby
+from holdfast._lease import turn as _turn
+from holdfast._lease.candidate import Settings
 from holdfast.errors import LockTaken, Unavailable
 
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from holdfast import _lock_advice
 from holdfast._engine import arguments, task
 from holdfast._engine.session import before_sending
-from holdfast._lock_request import UNLIMITED, Request, Slots
-from holdfast._named_lock import NamedLock
-from holdfast._queue import wait_in_queue
+from holdfast._lease import lock_advice as _lock_advice
+from holdfast._lease.lock_request import UNLIMITED, Request, Slots
+from holdfast._lease.named_lock import NamedLock
+from holdfast._lease.queue import wait_in_queue
 from holdfast._wire import calls, locks_pb2
 from holdfast.changesources import LockFence
 from holdfast.errors import (

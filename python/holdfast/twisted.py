@@ -14,10 +14,6 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from holdfast import (
-    _json_object,
-    _named_lock,
-    _standby,
-    _turn,
     changesources,
     cluster,
     held_claim,
@@ -28,11 +24,11 @@ from holdfast import (
     state,
     watch,
 )
-from holdfast._candidate import Settings
 from holdfast._engine import task
 from holdfast._engine.task import wait
-from holdfast._entering import Entering
-from holdfast._flavour import (
+from holdfast._facade import json_object as _json_object
+from holdfast._facade.entering import Entering
+from holdfast._facade.flavour import (
     ClaimFacade,
     ClientFacade,
     Facade,
@@ -49,7 +45,11 @@ from holdfast._flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import named_lock as _named_lock
+from holdfast._lease import standby as _standby
+from holdfast._lease import turn as _turn
+from holdfast._lease.candidate import Settings
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine

@@ -15,7 +15,6 @@ The modules, from the caller to the wire:
 - ``promise``, ``waiting``: how other threads wait for the coroutines.
 - ``ending``: cleanup at close and at exit.
 - ``arguments``: errors for wrong types.
-- ``life``, ``attach``: the holder's view of a lease.
 - ``deadline``, ``boottime``: clocks.
 - ``credential``, ``tls``: secured clusters.
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from holdfast import _lock_request
 from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2
-from holdfast._flavour import ClientFacade
+from holdfast._facade.flavour import ClientFacade
+from holdfast._lease import lock_request as _lock_request
 from holdfast.stm import Store
 from tests.support.cluster import wait_until
 from tests.support.scale import NEVER, STALL, bound, is_timed

@@ -353,7 +353,7 @@ def test_clean_ups_share_a_listing_until_a_group_may_have_changed(
 
 
 def test_clean_ups_beyond_the_limit_take_turns(client, lease, rival, monkeypatch):
-    monkeypatch.setattr("holdfast._claims._BACKGROUND_CALLS_MAX", 2)
+    monkeypatch.setattr("holdfast._lease.claims._BACKGROUND_CALLS_MAX", 2)
     claims = lease._core.claims
     sources = [client.changesources.find_id(f"repo {nth}") for nth in range(5)]
     for source in sources:

@@ -12,7 +12,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence, _standby
+from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence
+from holdfast._lease import standby as _standby
 from holdfast._wire import calls, moves_pb2
 from holdfast.instance import Instance
 from tests.support.claims import queue_of, token_of

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast import NotApplied, OutcomeUnknown
 from holdfast._engine import loop, task
-from holdfast._engine.attach import Span
+from holdfast._lease.attach import Span
 from holdfast._wire import calls, changesources_pb2
 from holdfast.changesources import ChangeSources
 from holdfast.instance import Instance

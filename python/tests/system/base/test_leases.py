@@ -295,7 +295,7 @@ def test_node_that_stops_ends_the_count_of_the_grace(electing_cluster, namespace
 def test_renewal_that_no_node_was_told_of_ends_the_count_of_the_grace(
     hidden_cluster, namespace, monkeypatch
 ):
-    monkeypatch.setattr("holdfast._engine.attach.pause", lambda _: 3600.0)  # never reattach
+    monkeypatch.setattr("holdfast._lease.attach.pause", lambda _: 3600.0)  # never reattach
     with hidden_cluster.client(namespace=namespace) as client:
         lease = _hold(client, "one", grace=120.0)
         life = lease._core.life

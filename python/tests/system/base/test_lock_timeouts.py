@@ -8,7 +8,8 @@ import time
 
 import pytest
 
-from holdfast import Client, LockTaken, NotApplied, OutcomeUnknown, Unavailable, _lock_request
+from holdfast import Client, LockTaken, NotApplied, OutcomeUnknown, Unavailable
+from holdfast._lease import lock_request as _lock_request
 from holdfast.locks import Locks
 from holdfast.watch import LockFilter
 from tests.support.cluster import wait_until

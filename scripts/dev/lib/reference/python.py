@@ -155,7 +155,7 @@ def _described(owner: str, members: list[Item]) -> Iterator[str]:
 
 
 def _is_private(class_: Item) -> bool:
-    return bool(class_.name.startswith("_") or class_.module.name == "_flavour")
+    return bool(class_.name.startswith("_") or class_.module.name == "flavour")
 
 
 def _definition(item: Item) -> Iterator[str]:
@@ -172,7 +172,7 @@ def _definition(item: Item) -> Iterator[str]:
 def _operation(item: Item) -> Item:
     """The operation that an attribute such as ``blocking(state.State.get)`` wraps, or the item."""
     wrapped = item.is_attribute and re.match(r"\w+\((\w+\.[A-Z]\w+\.\w+)[,)]", str(item.value))
-    return item.package[wrapped[1]] if wrapped else item
+    return item.module[wrapped[1]] if wrapped else item
 
 
 def _signature(name: str, function: Item, returns: object) -> str:

@@ -13,9 +13,9 @@ import queue
 import sqlalchemy as sa
 from twisted.internet import defer
 
-from holdfast._claim_watch import ClaimWatch
 from holdfast._engine import loop
 from holdfast._engine.runtime import Runtime
+from holdfast._lease.claim_watch import ClaimWatch
 from holdfast.buildbot.connectors import calls
 from holdfast.buildbot.core import cluster
 from holdfast.buildbot.separate import layout

@@ -1,7 +1,7 @@
 """Takes and gives back the claims of one lease. On the loop's thread only.
 
 Invariants:
-- A token is handed out or given back, never both (see ``_ledger``).
+- A token is handed out or given back, never both (see ``ledger``).
 - The clean-up of a cancelled call waits while another call asks for the change source or its group,
   and spares what any call has got.
 - A clean-up or a release goes on until it is answered or the lease ends.
@@ -17,11 +17,11 @@ from concurrent.futures import CancelledError, Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast import _ledger
-from holdfast._claim_watch import ClaimWatch
 from holdfast._engine import loop, task
-from holdfast._engine.life import pause
-from holdfast._groups import Groups
+from holdfast._lease import ledger as _ledger
+from holdfast._lease.claim_watch import ClaimWatch
+from holdfast._lease.groups import Groups
+from holdfast._lease.life import pause
 from holdfast._wire import calls
 from holdfast._wire import changesources_pb2 as wire
 from holdfast.changesources import ChangeSources, Fence

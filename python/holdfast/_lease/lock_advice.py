@@ -8,7 +8,7 @@ import math
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from holdfast._lock_request import Request
+    from holdfast._lease.lock_request import Request
     from holdfast.lease import LeaseHolder
 
 log = logging.getLogger("holdfast")

@@ -77,7 +77,7 @@ class Life:
         self._over: dict[None, tuple[Loss, float]] = {}
         self._pid = os.getpid()
         self.lost: task.Signal[Loss] = task.Signal()
-        """Fires once the loss is known. ``holdfast._keeper`` checks the clock regularly."""
+        """Fires once the loss is known. ``holdfast._lease.keeper`` checks the clock regularly."""
 
     def loss(self) -> Loss | None:
         """Checks the clock and returns how the lease was lost, or None if it is live."""

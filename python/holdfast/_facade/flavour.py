@@ -14,12 +14,14 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast import _named_lock, _turn, follow, held_claim, lease, locks, watch
-from holdfast._blocks import Blocks, OwningBlocks
+from holdfast import follow, held_claim, lease, locks, watch
 from holdfast._engine import arguments, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.credential import hide_tokens, namespace_of, path_of
 from holdfast._engine.engine import Engine
+from holdfast._facade.blocks import Blocks, OwningBlocks
+from holdfast._lease import named_lock as _named_lock
+from holdfast._lease import turn as _turn
 from holdfast.errors import LeaseLost
 from holdfast.lease import Loss
 
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
-    from holdfast._holding import Holding
+    from holdfast._lease.holding import Holding
     from holdfast.changesources import Fence, LockFence
     from holdfast.instance import Instance
     from holdfast.masters import Lease

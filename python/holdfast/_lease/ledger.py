@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from holdfast._call import Call, Req
-    from holdfast._claims import Claims
     from holdfast._engine.context import Context
     from holdfast._engine.runtime import Runtime
+    from holdfast._lease.claims import Claims
 
 Answer = TypeVar(
     "Answer", wire.ClaimResponse, wire.AwaitClaimResponse, wire.SetChangeSourceMasterResponse

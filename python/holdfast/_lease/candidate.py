@@ -12,9 +12,9 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Callable
 
-from holdfast import _moves
 from holdfast._engine import arguments, task
-from holdfast._turn import Turn
+from holdfast._lease import moves as _moves
+from holdfast._lease.turn import Turn
 from holdfast.changesources import ChangeSources
 from holdfast.errors import HeldBy, HoldfastError, LeaseHeld, Refused
 from holdfast.instance import Instance

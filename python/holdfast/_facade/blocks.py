@@ -21,7 +21,7 @@ from holdfast.errors import ClaimEnded, HoldfastError
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast._holding import Holding
+    from holdfast._lease.holding import Holding
     from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder
 

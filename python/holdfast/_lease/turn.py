@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Callable
 
-from holdfast import _keeper
 from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
-from holdfast._engine.life import Loss
-from holdfast._moves import MoveListener
+from holdfast._lease import keeper as _keeper
+from holdfast._lease.life import Loss
+from holdfast._lease.moves import MoveListener
 from holdfast.errors import Applied, ClaimEnded
 from holdfast.state import State
 

@@ -17,14 +17,14 @@ from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from holdfast import _lock_advice
 from holdfast._engine import arguments, task
+from holdfast._lease import lock_advice as _lock_advice
 from holdfast.errors import HoldfastError, LeaseLost, LockTaken
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast._lock_request import Request
+    from holdfast._lease.lock_request import Request
     from holdfast.locks import HeldLock, Locks
 
 

@@ -1,7 +1,7 @@
 """A standby as its program sees it: when the work runs, and what its end means.
 
 The work runs on the caller's thread or event loop. A flavour adds only its way to wait and to
-cancel; ``_candidate`` gets the turns, and ``_turn`` keeps their time.
+cancel; ``candidate`` gets the turns, and ``turn`` keeps their time.
 
 Invariants:
 - The change source is released only while no work runs, also if the client is closed.
@@ -16,15 +16,15 @@ import os
 import threading
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast._candidate import Candidate, Settings
 from holdfast._engine import arguments, task
+from holdfast._lease.candidate import Candidate, Settings
 from holdfast.errors import HoldfastError, LeaseLost, StaleFence
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from concurrent.futures import Future
 
-    from holdfast._turn import Turn
+    from holdfast._lease.turn import Turn
 
 log = logging.getLogger("holdfast")
 

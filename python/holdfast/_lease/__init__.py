@@ -1,0 +1,1 @@
+"""What a lease holds: claims, locks and the standby."""

@@ -1,0 +1,23 @@
+"""Keeps the names that pickles have for classes whose modules have moved.
+
+A stored object can contain a lock object or a JSON object. Every release must load it, and a
+store's list of allowed names must go on matching it.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from holdfast._facade.json_object import NamedObject
+from holdfast._lease.lock_request import Request
+from holdfast._lease.named_lock import NamedLock
+
+_MODULES = {
+    NamedLock: "holdfast._named_lock",
+    NamedObject: "holdfast._json_object",
+    Request: "holdfast._lock_request",
+}
+
+for _class, _module in _MODULES.items():
+    sys.modules[_module] = sys.modules[_class.__module__]
+    _class.__module__ = _module
