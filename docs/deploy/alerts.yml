@@ -23,7 +23,7 @@ groups:
           summary: "{{ $labels.job }} cannot commit writes."
           help: Run holdfast doctor, and bring back the nodes that it names.
 
-      # A node without a quorum sees the others as silent, so its view does not count here.
+      # A node without a quorum sees the others as unreachable, so its view does not count here.
       - alert: HoldfastMemberSilent
         # Fires when a member does not answer the leader, also if it was the leader before.
         expr: |
@@ -263,7 +263,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A scheduler, the distributor or a reporter stands still in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
+          summary: A scheduler, the distributor or a reporter is stalled in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status for its master. Read that master's twistd.log, and restart it.
 
       - alert: HoldfastBuildbotNoSpare
