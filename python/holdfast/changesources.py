@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Union
+from typing import TYPE_CHECKING, Callable, TypeVar, Union
 
 from holdfast._engine import arguments
-from holdfast._lease import ledger as _ledger
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
@@ -23,7 +22,19 @@ from holdfast.masters import malformed
 if TYPE_CHECKING:
     from holdfast._call import Call, Req
     from holdfast._engine.context import Context
+    from holdfast._engine.runtime import Runtime
     from holdfast._lease.claims import Claims
+
+Answer = TypeVar(
+    "Answer",
+    changesources_pb2.ClaimResponse,
+    changesources_pb2.AwaitClaimResponse,
+    changesources_pb2.SetChangeSourceMasterResponse,
+)
+"""The response of a write that may grant a change source."""
+
+_leases: dict[tuple[Runtime, str], set[Claims]] = {}
+"""The claims of the masters' leases, by client and namespace."""
 
 
 @dataclass(frozen=True)
@@ -132,7 +143,7 @@ class ChangeSources:
             changesource_id=changesource_id,
             master_id=master_id,
         )
-        leases = _ledger.enrolled(self._context)
+        leases = _enrolled(self._context)
         own = next((one for one in leases if one.holder.lease.master_id == master_id), None)
         done = await self._ask(own, changesource_id, calls.SET_CHANGE_SOURCE_MASTER, request)
         if done.WhichOneof("outcome") == "already_claimed":
@@ -195,7 +206,7 @@ class ChangeSources:
             token=fence.token,
         )
         with contextlib.ExitStack() as releasing:
-            for own in _ledger.enrolled(self._context):
+            for own in _enrolled(self._context):
                 releasing.enter_context(own.released_directly(fence))
             return (await self._context.write(calls.RELEASE, request)).released
 
@@ -246,15 +257,34 @@ class ChangeSources:
 
     def _own(self, lease_id: int) -> Claims | None:
         """The claims of a lease, if this client keeps it alive."""
-        leases = _ledger.enrolled(self._context)
+        leases = _enrolled(self._context)
         return next((one for one in leases if one.holder.lease.id == lease_id), None)
 
     async def _ask(
-        self, own: Claims | None, source: int, call: Call[Req, _ledger.Answer], request: Req
-    ) -> _ledger.Answer:
+        self, own: Claims | None, source: int, call: Call[Req, Answer], request: Req
+    ) -> Answer:
         if own is None:
             return await self._context.write(call, request)
         return await own.ask_directly(self._context, source, call, request)
+
+
+def enrol(context: Context, claims: Claims) -> Callable[[], None]:
+    """Lets the client's low-level calls find a lease. Returns a function that ends this."""
+    key = context.engine.runtime, context.namespace
+    _leases.setdefault(key, set()).add(claims)
+
+    def forget() -> None:
+        _leases[key].remove(claims)
+        if not _leases[key]:
+            del _leases[key]
+
+    return forget
+
+
+def _enrolled(context: Context) -> list[Claims]:
+    """The claims of the client's live leases in its namespace."""
+    found = list(_leases.get((context.engine.runtime, context.namespace), ()))
+    return [claims for claims in found if claims.holder.is_live]
 
 
 def _claimant(claimant: changesources_pb2.Claimant) -> Claimant:

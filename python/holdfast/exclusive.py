@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Union
 
 from holdfast._engine import arguments, boottime, task
 from holdfast._engine.deadline import Deadline
-from holdfast._lease.life import RENEWAL_MIN, Life, Loss, counted, pause
+from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._wire import calls, locks_pb2, state_pb2
 from holdfast.changesources import AnyFence, ChangeSources, LockFence
 from holdfast.errors import (

@@ -7,8 +7,8 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import task
+from holdfast._engine.life import Life, Loss
 from holdfast._lease.holding import Holding
-from holdfast._lease.life import Life, Loss
 from holdfast.errors import Applied, ClaimEnded, LeaseLost
 
 if TYPE_CHECKING:

@@ -32,13 +32,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.deadline import TICK, Deadline
+from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._engine.task import wait
 from holdfast._lease import attach
 from holdfast._lease import keeper as _keeper
 from holdfast._lease.attach import Renewals, Span
 from holdfast._lease.claims import Claims
 from holdfast._lease.holding import Holding
-from holdfast._lease.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._wire import calls, common_pb2, masters_pb2
 from holdfast.changesources import ChangeSources, Fence, LockFence
 from holdfast.errors import (

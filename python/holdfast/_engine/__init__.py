@@ -15,7 +15,7 @@ The modules, from the caller to the wire:
 - ``promise``, ``waiting``: how other threads wait for the coroutines.
 - ``ending``: cleanup at close and at exit.
 - ``arguments``: errors for wrong types.
-- ``deadline``, ``boottime``: clocks.
+- ``deadline``, ``boottime``: clocks. ``life``: how long a lease or a right to create lasts.
 - ``credential``, ``tls``: secured clusters.
 
 The package implements gRPC itself, on the h2 library, because grpcio cannot be used on both sides

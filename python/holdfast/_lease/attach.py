@@ -30,8 +30,8 @@ from typing import TYPE_CHECKING
 
 from holdfast._engine import boottime, rpc, task
 from holdfast._engine.endpoint import ConnectError, Endpoint
+from holdfast._engine.life import counted, pause
 from holdfast._engine.stream import Exchange
-from holdfast._lease.life import counted, pause
 from holdfast._wire import calls
 from holdfast._wire.masters_pb2 import AttachLeaseRequest, AttachLeaseResponse
 from holdfast.errors import HoldfastError

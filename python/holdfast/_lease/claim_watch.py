@@ -15,7 +15,7 @@ import logging
 from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine import task
-from holdfast._lease.life import pause
+from holdfast._engine.life import pause
 from holdfast._lease.queue import progress_for
 from holdfast.changesources import ChangeSource, ChangeSources
 from holdfast.errors import HoldfastError

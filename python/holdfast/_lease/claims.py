@@ -18,13 +18,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._engine import loop, task
-from holdfast._lease import ledger as _ledger
+from holdfast._engine.life import pause
 from holdfast._lease.claim_watch import ClaimWatch
 from holdfast._lease.groups import Groups
-from holdfast._lease.life import pause
+from holdfast._lease.ledger import Ledger
 from holdfast._wire import calls
 from holdfast._wire import changesources_pb2 as wire
-from holdfast.changesources import ChangeSources, Fence
+from holdfast.changesources import Answer, ChangeSources, Fence, enrol
 from holdfast.errors import (
     BadRequest,
     HoldfastError,
@@ -60,7 +60,7 @@ class Claims:
 
     def __init__(self, holder: LeaseHolder, context: Context) -> None:
         self.holder = holder
-        self.ledger = _ledger.Ledger()
+        self.ledger = Ledger()
         self.watch = ClaimWatch(holder, context)
         self._groups = Groups()
         # The change sources with a clean-up, and whether it needs another round.
@@ -68,7 +68,7 @@ class Claims:
         self._running: set[Future[None]] = set()
         self._background_calls = 0
         self._turns: deque[Future[None]] = deque()
-        self._forget = _ledger.enrol(context, self)
+        self._forget = enrol(context, self)
         holder.life.lost.waiter().add_done_callback(lambda _: self._end())
 
     async def await_fence(self, source: int) -> Fence:
@@ -145,8 +145,8 @@ class Claims:
         return self._give_back(fence, attempt, ())
 
     async def ask_directly(
-        self, context: Context, source: int, call: Call[Req, _ledger.Answer], request: Req
-    ) -> _ledger.Answer:
+        self, context: Context, source: int, call: Call[Req, Answer], request: Req
+    ) -> Answer:
         """Makes a low-level request, and records that the program has the token or the place."""
         # Programs repeat a waiter's request to learn its position. The place stays the waiter's.
         is_repeated = self.watch.is_awaited(source)

@@ -6,7 +6,7 @@ import abc
 from typing import TYPE_CHECKING, Callable, Generic, TypeVar
 
 from holdfast._engine import loop, task
-from holdfast._lease.life import Life, Loss
+from holdfast._engine.life import Life, Loss
 from holdfast.errors import Applied, LeaseLost
 
 if TYPE_CHECKING:

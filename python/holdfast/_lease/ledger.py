@@ -12,10 +12,9 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from typing import TYPE_CHECKING, Callable, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from holdfast._engine import task
-from holdfast._wire import changesources_pb2 as wire
 from holdfast.errors import OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -23,36 +22,10 @@ if TYPE_CHECKING:
 
     from holdfast._call import Call, Req
     from holdfast._engine.context import Context
-    from holdfast._engine.runtime import Runtime
-    from holdfast._lease.claims import Claims
+    from holdfast.changesources import Answer
 
-Answer = TypeVar(
-    "Answer", wire.ClaimResponse, wire.AwaitClaimResponse, wire.SetChangeSourceMasterResponse
-)
 Undone = tuple[Literal["token", "place"], int]
 """What is given back: a token, or the place in the queue of a change source."""
-
-_leases: dict[tuple[Runtime, str], set[Claims]] = {}
-"""The claims of the masters' leases, by client and namespace."""
-
-
-def enrol(context: Context, claims: Claims) -> Callable[[], None]:
-    """Lets the client's low-level calls find a lease. Returns a function that ends this."""
-    key = context.engine.runtime, context.namespace
-    _leases.setdefault(key, set()).add(claims)
-
-    def forget() -> None:
-        _leases[key].remove(claims)
-        if not _leases[key]:
-            del _leases[key]
-
-    return forget
-
-
-def enrolled(context: Context) -> list[Claims]:
-    """The claims of the client's live leases in its namespace."""
-    found = list(_leases.get((context.engine.runtime, context.namespace), ()))
-    return [claims for claims in found if claims.holder.is_live]
 
 
 class Ledger:

@@ -12,7 +12,7 @@ import logging
 from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine import boottime, task
-from holdfast._lease.life import pause
+from holdfast._engine.life import pause
 from holdfast._lease.queue import progress_for
 from holdfast._wire import calls, moves_pb2, watch_pb2
 from holdfast.changesources import Fence

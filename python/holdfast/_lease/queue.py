@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, TypeVar
 
 from holdfast._engine import task
-from holdfast._lease.life import pause
+from holdfast._engine.life import pause
 from holdfast.errors import Compacted, NotApplied, OutcomeUnknown, SessionExpired, Unavailable
 from holdfast.watch import PROGRESS_SECONDS, Watch
 

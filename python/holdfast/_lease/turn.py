@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
+from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
-from holdfast._lease.life import Loss
 from holdfast._lease.moves import MoveListener
 from holdfast.errors import Applied, ClaimEnded
 from holdfast.state import State

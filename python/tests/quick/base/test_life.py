@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast._lease.life import Life, Loss, counted, pause
+from holdfast._engine.life import Life, Loss, counted, pause
 
 
 class Clock:
