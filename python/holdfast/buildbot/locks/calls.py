@@ -142,13 +142,13 @@ class Grant:
     @property
     def is_fresh(self) -> bool:
         """Whether the lease has enough time left to begin work."""
-        return self.is_live and self._engine.life.remaining() > STOP_S + self._period
+        return self.is_live and self._lease.life.remaining() > STOP_S + self._period
 
     def doubt(self) -> str | None:
         """Returns the reason why work under the lock must stop now, if there is one."""
-        if self.is_live and self._engine.life.remaining() > STOP_S:
+        if self.is_live and self._lease.life.remaining() > STOP_S:
             return None
-        loss = self._engine.life.loss()
+        loss = self._lease.life.loss()
         if loss is Loss.ENDED:
             return "it was released in the cluster"
         if loss is Loss.CLOSED:
@@ -165,7 +165,7 @@ class Grant:
 
     async def _await_doubt(self) -> str:
         while (why := self.doubt()) is None:
-            await self._lease.lost(min(self._engine.life.remaining() - STOP_S, BRIEF_S))
+            await self._lease.lost(min(self._lease.life.remaining() - STOP_S, BRIEF_S))
         return why
 
 

@@ -19,9 +19,9 @@ PROGRAM = """
     def work():
         with client.locks.hold("job", ttl=600) as held:
             assert held.wait_lost(0.01) is None
-            until = held._engine.life.until
+            until = held._lease.life.until
             held._lease.renew_every(0.01)
-            while held._engine.life.until < until + 0.3:
+            while held._lease.life.until < until + 0.3:
                 time.sleep(0.01)
         say(time.time() > 7e9)
 

@@ -28,7 +28,7 @@ def held(request, client):
 
 def expire(held):
     """Simulates a process that was paused for the TTL and has not checked the clock since."""
-    held._engine.life._ends = (0.0, None)
+    held._lease.life._ends = (0.0, None)
 
 
 def catch(held):
@@ -240,7 +240,7 @@ def test_holder_learns_of_a_release_by_its_fence(cluster, namespace, client, is_
             assert other.locks.release(lock.fence)
         if is_renewed:
             lock._lease.renew_every(NEVER)
-            wait_until(lambda: lock._engine.life.loss() == Loss.ENDED, "it has learnt of it")
+            wait_until(lambda: lock._lease.life.loss() == Loss.ENDED, "it has learnt of it")
     if is_renewed:
         client.masters.keep_alive(lock._lease.lease.id)
     neighbour.release()
