@@ -1,6 +1,8 @@
 """Tells the waiters and the handles of one lease what the cluster holds. On the loop's thread only.
 
 One watch serves them all, because a lease may wait in more queues than a connection has watches.
+It names its change source while the lease has only one, as a standby's does. Otherwise each of a
+program's masters would decode the events of all others.
 
 Invariants:
 - Whenever the watch opens, the waiters ask again and the claims are read.
@@ -18,7 +20,7 @@ from holdfast._engine import task
 from holdfast._engine.life import pause
 from holdfast._lease.queue import progress_for
 from holdfast.changesources import ChangeSource, ChangeSources
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, NotFound
 from holdfast.watch import ChangeSourceChanged, ChangeSourceFilter, Watch
 
 if TYPE_CHECKING:
@@ -52,6 +54,8 @@ class ClaimWatch:
         self._held: dict[int, set[HeldClaim]] = {}
         self._unasked: Callable[[int], None] | None = None
         self._running: list[Future[None]] = []
+        # The only change source that the running watch reports; None for all.
+        self._only: int | None = None
         self._doubt: task.Signal[bool] = task.Signal()
         context.engine.runtime.on_stale_fence.add(self._note_stale)
 
@@ -103,8 +107,13 @@ class ClaimWatch:
         self.start()
 
     def start(self) -> None:
-        """Starts watching, unless it has started."""
-        if not self._running and self._holder.is_live:
+        """Starts watching, unless the watch already reports all that is wanted."""
+        if self._running and self._only in (None, self._only_wanted()):
+            return
+        # Once it is wide, a watch stays so while it is in use.
+        self._only = None if self._running else self._only_wanted()
+        self._stop()
+        if self._holder.is_live:
             self._running = [task.spawn(self._keep_reading()), task.spawn(self._keep_watching())]
 
     def wake_all(self) -> None:
@@ -125,11 +134,13 @@ class ClaimWatch:
                 await self._watch()
             except HoldfastError as error:
                 log.debug("%s watches its claims again: %s", self._holder.subject, error)
+                if isinstance(error, NotFound):
+                    self._only = None  # The change source was removed, so no filter can name it.
             await task.sleep(pause(self._holder.lease.ttl))
 
     async def _watch(self) -> None:
-        progress = progress_for(self._holder)
-        watch = await Watch.open(self._context, [ChangeSourceFilter()], None, progress)
+        progress = progress_for(self._holder.lease.ttl)
+        watch = await Watch.open(self._context, [ChangeSourceFilter(self._only)], None, progress)
         try:
             self._doubt.tell(True)
             self.wake_all()
@@ -181,9 +192,9 @@ class ClaimWatch:
     async def _read(self) -> None:
         # The answer says nothing about the handles that are added while it is under way.
         believed = self._all()
-        sources, wanted = ChangeSources(self._holder.context), {*self._held, *self._waiters}
-        if len(wanted) == 1 and self._unasked is None:
-            found = list(filter(None, [await sources.get(*wanted)]))
+        sources, only = ChangeSources(self._holder.context), self._only_wanted()
+        if only is not None:
+            found = list(filter(None, [await sources.get(only)]))
         else:
             owner = None if self._waiters else self._holder.lease.master_id
             found = await sources.list_changesources(master_id=owner)
@@ -198,6 +209,13 @@ class ClaimWatch:
                 self._wake(one.id)
             elif self._unasked is not None and one.id in owned and owned[one.id] not in tokens:
                 self._unasked(one.id)
+
+    def _only_wanted(self) -> int | None:
+        """The change source of all waiters and handles, if no other one matters."""
+        if len(self._held) > 1 or len(self._waiters) > 1 or self._unasked is not None:
+            return None
+        wanted = {*self._held, *self._waiters}
+        return wanted.pop() if len(wanted) == 1 else None
 
     def _all(self) -> list[HeldClaim]:
         return [held for handles in self._held.values() for held in handles]

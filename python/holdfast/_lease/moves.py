@@ -83,7 +83,8 @@ class _MoveWatch(Watch):
     """Signals the events of moves, for which programs have neither a filter nor a ``Change``."""
 
     def __init__(self, claim: HeldClaim, after: int) -> None:
-        super().__init__(claim.lease.context, [], after + 1, progress_for(claim.lease))
+        lease = claim.lease
+        super().__init__(lease.context, [], after + 1, progress_for(lease.lease.ttl))
         self._filters = [watch_pb2.WatchFilter(moves=watch_pb2.MoveFilter(token=claim.fence.token))]
         self.changed: task.Signal[bool] = task.Signal()
 

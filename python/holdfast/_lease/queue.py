@@ -52,7 +52,7 @@ async def wait_in_queue(
 
     async def watch_from(revision: int | None) -> T:
         # Open the watch before asking, so that no grant is missed.
-        watch = await Watch.open(lease.context, [what], revision, progress_for(lease))
+        watch = await Watch.open(lease.context, [what], revision, progress_for(lease.lease.ttl))
         try:
             granted = await ask() if revision is None else None
             while granted is None:
@@ -74,9 +74,9 @@ async def wait_in_queue(
     return await lease.guard(stand())
 
 
-def progress_for(lease: LeaseHolder) -> float:
-    """The interval of progress messages on a watch of this lease, in seconds."""
-    return min(max(lease.lease.ttl / 3, PROGRESS_SECONDS), _PROGRESS_MAX)
+def progress_for(ttl: float) -> float:
+    """The interval of progress messages on a watch for a lease with this ttl, in seconds."""
+    return min(max(ttl / 3, PROGRESS_SECONDS), _PROGRESS_MAX)
 
 
 async def _next(watch: Watch) -> Event:

@@ -246,6 +246,25 @@ def test_handles_are_counted(client, lease, source, sibling):
     assert not lease._core.claims.watch._running
 
 
+def test_a_watch_names_its_source_until_the_lease_has_two(operator, lease, source, monkeypatch):
+    watched, open_watch = queue.SimpleQueue(), Watch.open
+
+    async def note(context, filters, *rest):
+        watch = await open_watch(context, filters, *rest)
+        watched.put([one.changesource_id for one in filters])
+        return watch
+
+    monkeypatch.setattr(Watch, "open", note)
+    held = [lease.hold_claim(source)]
+    assert watched.get(timeout=HANG) == [source]
+    held += [lease.hold_claim(operator.changesources.find_id(name)) for name in "ab"]
+    assert watched.get(timeout=HANG) == [None]
+    for one in held:
+        operator.changesources.set_master(one.fence.changesource_id, None)
+        assert one.wait_lost(HANG) == Loss.ENDED
+    assert watched.empty()
+
+
 def test_owning_block_releases_a_repeated_claim(client, lease, source):
     with lease.owning(source) as fence:
         assert lease.claim(source) == fence
