@@ -34,6 +34,7 @@ from holdfast.errors import (
     StaleFence,
     Unavailable,
 )
+from holdfast.standby import StandbyStatus
 
 __version__ = "0.11.0"
 """The release, as ``holdfast version`` prints it."""
@@ -64,6 +65,7 @@ __all__ = [
     "SessionExpired",
     "SourceRemoved",
     "StaleFence",
+    "StandbyStatus",
     "Unavailable",
 ]
 

@@ -11,7 +11,7 @@ import contextlib
 import inspect
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union, overload
 
 from holdfast import (
     changesources,
@@ -35,6 +35,7 @@ from holdfast._facade.flavour import (
     ClientFacade,
     Facade,
     FollowerFacade,
+    HandleFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -48,6 +49,7 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import background
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import standby as _standby
 from holdfast._lease import turn as _turn
@@ -74,6 +76,10 @@ T = TypeVar("T")
 
 Made = Union[bytes, "Awaitable[bytes]"]
 """The result of a caller's function: a value, or an awaitable that returns one."""
+
+_background = background.Started()
+_workers: set[asyncio.Task[Any]] = set()
+"""The tasks of started standbys. An event loop keeps only weak references to its tasks."""
 
 
 def awaitable(
@@ -152,16 +158,23 @@ def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any,
 class Follower(FollowerFacade):
     """An object's values, in batches; see ``holdfast.follow.Follower``."""
 
-    async def next(self) -> Batch:
+    @overload
+    async def next(self, seconds: None = None) -> Batch: ...
+    @overload
+    async def next(self, seconds: float) -> Batch | None: ...
+    async def next(self, seconds: float | None = None) -> Batch | None:
         """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
-        await _started(self._core.arrived())
+        await _started(self._core.arrived(seconds))
         return self._core.take()
 
     def __aiter__(self) -> Follower:
         return self
 
     async def __anext__(self) -> Batch:
-        return await self.next()
+        await _started(self._core.arrived_or_stopping())
+        if self._core.is_stopping or (batch := self._core.take()) is None:
+            raise StopAsyncIteration
+        return batch
 
     async def __aenter__(self) -> Follower:
         return self
@@ -528,16 +541,60 @@ class Standby(Facade[_standby.Standby]):
         """
         with self._core.running(work) as run:
             try:
-                while turn := await _started(run.next_turn()):
-                    with run.judging(turn, asyncio.CancelledError):
-                        run.result = await _perform(run, turn, work)
-                return run.result
+                return await _take_turns(run, work)
             finally:
                 await asyncio.wrap_future(run.leave())
+
+    def start(self, work: Callable[[Turn], Awaitable[object]]) -> StandbyHandle:
+        """See ``holdfast.client.Standby.start``.
+
+        The master is a task of the running event loop, and also ends with ``asyncio.run``. As in
+        any task, ``SystemExit`` in the work ends the event loop.
+        """
+        loop = asyncio.get_running_loop()
+        run = _background.add(self._core, work)
+
+        def note_end(ended: asyncio.Task[Any]) -> None:
+            _workers.discard(ended)
+            run.quit(None if ended.cancelled() else ended.exception())
+
+        # A callback, because a task that is cancelled before its first step runs none of its code.
+        worker = loop.create_task(_take_turns(run, work), name="holdfast-standby")
+        _workers.add(worker)
+        worker.add_done_callback(note_end)
+        return StandbyHandle(run)
 
     def stop(self) -> None:
         """See ``holdfast.client.Standby.stop``."""
         self._core.stop()
+
+
+class StandbyHandle(HandleFacade):
+    """A master that runs in the background; see :meth:`Standby.start`.
+
+    The end of its ``async with`` block stops it. Dropping the handle does not.
+    """
+
+    def stop(self) -> Awaitable[None]:
+        """See ``holdfast.client.StandbyHandle.stop``. Awaiting the result is optional."""
+        settled = background.stop([self._core])
+        with contextlib.suppress(RuntimeError):  # This thread may have no event loop.
+            if (own := asyncio.current_task()) and own is self._core.work_task:
+                settled = task.done(None)
+        return _UnderWay(settled)
+
+    async def __aenter__(self) -> StandbyHandle:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+
+async def _take_turns(run: _standby.Run[T], work: Callable[[Turn], Awaitable[T]]) -> T | None:
+    while turn := await _started(run.next_turn()):
+        with run.judging(turn, asyncio.CancelledError):
+            run.result = await _perform(run, turn, work)
+    return run.result
 
 
 async def _perform(
@@ -546,21 +603,47 @@ async def _perform(
     """Awaits the end of the work, even if it or this call is cancelled."""
 
     async def admitted() -> T:
+        run.work_task = asyncio.current_task()
         run.admit(turn)
         begun = work(Turn(turn))
         if not inspect.isawaitable(begun):
             raise TypeError("work returned no awaitable; define it with `async def`")
         return await begun
 
+    def cancel() -> None:
+        run.cancel(asyncio.CancelledError())
+        working.cancel()
+
     working = asyncio.ensure_future(admitted())
     _started(turn.cancelled.wait()).add_done_callback(lambda _: working.cancel())
     while not working.done():
         try:
-            await asyncio.wait([working])
+            await _End(working, cancel)
         except asyncio.CancelledError as error:
             run.cancel(error)
-            working.cancel()
     return working.result()
+
+
+class _End(asyncio.Future):  # type: ignore[type-arg] # Python 3.9 cannot say of what
+    """The end of a task. Cancelling the wait for it calls ``cancel`` at once, not a round later.
+
+    ``asyncio.run`` cancels all tasks together. A cancellation that is passed on before the work
+    has resumed merges with the work's own. A later one would interrupt its ``finally``.
+    """
+
+    def __init__(self, working: asyncio.Future[Any], cancel: Callable[[], None]) -> None:
+        super().__init__()
+        self._pass_on = cancel
+        working.add_done_callback(self._note_end)
+
+    def cancel(self, msg: object = None) -> bool:
+        if not self.done():
+            self._pass_on()
+        return super().cancel(msg)
+
+    def _note_end(self, _: object) -> None:
+        if not self.done():
+            self.set_result(None)
 
 
 class Client(ClientFacade):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import inspect
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import loop, task, waiting
@@ -17,6 +18,7 @@ from holdfast._facade.flavour import (
     ClientFacade,
     Facade,
     FollowerFacade,
+    HandleFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -30,6 +32,7 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import background
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import standby as _standby
 from holdfast._lease import turn as _turn
@@ -54,6 +57,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _ASYNC_WORK = "work is asynchronous; use holdfast.aio or holdfast.twisted"
+
+_background = background.Started()
 
 
 def blocking(
@@ -86,16 +91,24 @@ def _holding(
 class Follower(FollowerFacade):
     """An object's values, in batches; see ``holdfast.follow.Follower``. Iterate over it."""
 
-    def next(self) -> Batch:
+    @overload
+    def next(self, seconds: None = None) -> Batch: ...
+    @overload
+    def next(self, seconds: float) -> Batch | None: ...
+    def next(self, seconds: float | None = None) -> Batch | None:
         """See ``holdfast.follow.Follower.next``. Interrupting the wait loses no batch."""
         if not self._core.has_arrived:
-            waiting.run(self._core.arrived)
+            waiting.run(partial(self._core.arrived, seconds))
         return self._core.take()
 
     def __iter__(self) -> Follower:
         return self
 
     def __next__(self) -> Batch:
+        if not self._core.has_arrived:
+            waiting.run(self._core.arrived_or_stopping)
+        if self._core.is_stopping:
+            raise StopIteration
         return self.next()
 
     def __enter__(self) -> Follower:
@@ -511,6 +524,7 @@ class Standby(Facade[_standby.Standby]):
 
         After a move or a loss, the master stands by again. Work that ends unasked, or after
         :meth:`stop`, ends this call with its result or error. The result is None if no work ran.
+        An error is also logged. In a server, use :meth:`start` instead.
 
         Raises:
             LeaseHeld: another process keeps renewing a lease of this master's name.
@@ -522,23 +536,88 @@ class Standby(Facade[_standby.Standby]):
             raise TypeError(_ASYNC_WORK)
         with self._core.running(work) as run:
             try:
-                while turn := waiting.run(run.next_turn):
-                    with run.judging(turn):
-                        run.admit(turn)
-                        run.result = work(Turn(turn))
-                        if inspect.iscoroutine(made := run.result):
-                            made.close()
-                            raise TypeError(_ASYNC_WORK)
-                return run.result
+                return _take_turns(run, work)
             finally:
                 waiting.finish(run.leave())
+
+    def start(self, work: Callable[[Turn], object]) -> StandbyHandle:
+        """As :meth:`run`, but in the background, and only a stop ends it. Never waits.
+
+        While another process has the master's name, this one waits for it. So the workers of a
+        server can share one name. After any error, and if the work returns unasked, the master logs
+        that, releases, pauses for 1 to 30 seconds, and stands by again.
+
+        It runs until the handle or this standby is stopped, the client is closed, or the program
+        exits. A forked child does not inherit it. Work that blocks runs on a daemon thread.
+
+        Raises:
+            RuntimeError: this standby is already running.
+        """
+        if inspect.iscoroutinefunction(work):
+            raise TypeError(_ASYNC_WORK)
+        run = _background.add(self._core, work)
+
+        def serve() -> None:
+            with run.serving():
+                _take_turns(run, work)
+
+        # The last handler runs first, so the work ends before others close what it uses.
+        atexit.unregister(_stop_at_exit)
+        atexit.register(_stop_at_exit)
+        try:
+            run.thread = threading.Thread(target=serve, name="holdfast-standby", daemon=True)
+            run.thread.start()
+        except BaseException:
+            run.stop()
+            raise
+        return StandbyHandle(run)
 
     def stop(self) -> None:
         """Asks the work to stop, and lets :meth:`run` return, also if that is called later.
 
-        Sets no time limit, and never waits. Any thread or signal handler may call it.
+        Never waits, and sets no time limit for the work of :meth:`run`. Any thread or signal
+        handler may call it.
         """
         self._core.stop()
+
+
+class StandbyHandle(HandleFacade):
+    """A master that runs in the background; see :meth:`Standby.start`.
+
+    The end of its ``with`` block stops it. Dropping the handle does not.
+    """
+
+    def stop(self) -> None:
+        """Asks the work to stop, and waits for the release. May be repeated.
+
+        After half of the ttl, the work is cancelled if it can be, and the calls of its turn fail.
+        If it still runs a second later, this logs an error and returns. The master then keeps the
+        change source until the work or the process ends.
+        """
+        settled = background.stop([self._core])
+        if threading.current_thread() is not self._core.thread:
+            waiting.finish(settled)
+
+    def __enter__(self) -> StandbyHandle:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+
+def _take_turns(run: _standby.Run[T], work: Callable[[Turn], T]) -> T | None:
+    while turn := waiting.run(run.next_turn):
+        with run.judging(turn):
+            run.admit(turn)
+            run.result = work(Turn(turn))
+            if inspect.iscoroutine(made := run.result):
+                made.close()
+                raise TypeError(_ASYNC_WORK)
+    return run.result
+
+
+def _stop_at_exit() -> None:
+    waiting.finish(_background.stop_all())
 
 
 class Client(ClientFacade):
@@ -606,7 +685,8 @@ class Client(ClientFacade):
 
         Args:
             source: the name of the change source, which is created if it does not exist.
-            master: a name that no other running standby has.
+            master: a name that no other running standby has. Those that use ``start`` for the
+                same change source may share one.
             ttl: how long the claim lasts without a renewal, in seconds: 0.5 to 86,400.
             grace: how long it lasts after this process has died or lost its connection, in seconds:
                 0.5 to ``ttl``, or 0.0 for the ttl. The work then has a fifth of this time to stop.

@@ -78,6 +78,8 @@ class Follower:
     If no node has the history of a gap, only the latest value of each key arrives. A delete in such
     a gap arrives only if this ``Follower`` has seen the key. It keeps those keys in memory, and
     while it catches up from a list, all values that it has yet to deliver.
+
+    Iteration over a follower of ``turn.state`` ends when the work is asked to stop.
     """
 
     def __init__(
@@ -99,18 +101,22 @@ class Follower:
         self._reading: Errand[state_pb2.ListStateResponse] = Errand()
         self._scan = None if self._after else _Scan()
         self._watch: Watch | None = None
+        self._has_warned = False
         self._is_closed = False
 
-    async def next(self) -> Batch:
+    async def next(self, seconds: float | None = None) -> Batch | None:
         """Waits for the next batch, through any outage. Only one call at a time.
 
+        Returns None if no batch has arrived after ``seconds``. Without them, it has no time limit.
+
         Raises:
+            StaleFence: it is a follower of ``turn.state``, and the turn is over.
             OtherCluster: the cursor or this ``Follower`` belongs to another cluster, as after a
                 restore. Start again without a cursor.
             BadRequest: the cursor is malformed, or not one of this object.
             NotFound: the object does not exist, or was removed.
         """
-        await self.arrived()
+        await self.arrived(seconds)
         return self.take()
 
     @property
@@ -118,31 +124,34 @@ class Follower:
         """Whether there is a batch to :meth:`take`."""
         return bool(self._ready) and self._missing is None
 
-    async def arrived(self) -> None:
-        """Waits until there is a batch to :meth:`take`; errors as :meth:`next`."""
-        has_warned = False
-        while not self.has_arrived:
-            if self._is_closed:
-                self.close()  # A watch may have opened since.
-                raise CancelledError
-            try:
-                await self._step()
-            except Compacted:
-                self._release()
-                self._watch, self._scan = None, _Scan()
-            except Refused:
-                # The refusal comes again after the withheld batches.
-                self._release()
-                if not self._ready:
-                    raise
-            except Unavailable as error:
-                if not has_warned:
-                    log.warning("cannot follow object %d; retrying: %s", self._object_id, error)
-                has_warned = True
-                await task.sleep(_PAUSE)
+    @property
+    def is_stopping(self) -> bool:
+        """Whether an iteration should end."""
+        return self._context.is_stopping
 
-    def take(self) -> Batch:
-        """Returns the next batch, which must already have arrived."""
+    async def arrived(self, seconds: float | None = None) -> None:
+        """Waits up to ``seconds`` for a batch to :meth:`take`; errors as :meth:`next`."""
+        if seconds is None:
+            await self._context.until_end(self._catch_up)
+            return
+        limit = arguments.seconds("seconds", seconds)
+        arriving = task.start(self.arrived())
+        try:
+            await task.first(arriving, seconds=limit)
+            if arriving.done():
+                arriving.result()
+        finally:
+            arriving.cancel()
+
+    async def arrived_or_stopping(self) -> None:
+        """As :meth:`arrived`, but also returns when :attr:`is_stopping`."""
+        await self._context.until_stopping(self._catch_up)
+
+    def take(self) -> Batch | None:
+        """Returns the next batch if it has arrived. An old owner gets none of those that wait."""
+        self._context.check()
+        if not self.has_arrived:
+            return None
         revision, values = self._ready.popleft()
         after_gap, self._is_after_gap = self._is_after_gap, False
         return Batch(
@@ -154,6 +163,28 @@ class Follower:
         self._is_closed = True
         if watch := self._watch:
             watch.close()
+
+    async def _catch_up(self) -> None:
+        while not self.has_arrived:
+            if self._is_closed:
+                self.close()  # A watch may have opened since.
+                raise CancelledError
+            try:
+                await self._step()
+                self._has_warned = False
+            except Compacted:
+                self._release()
+                self._watch, self._scan = None, _Scan()
+            except Refused:
+                # The refusal comes again after the withheld batches.
+                self._release()
+                if not self._ready:
+                    raise
+            except Unavailable as error:
+                if not self._has_warned:
+                    log.warning("cannot follow object %d; retrying: %s", self._object_id, error)
+                self._has_warned = True
+                await task.sleep(_PAUSE)
 
     async def _step(self) -> None:
         if self._position is None:

@@ -346,7 +346,8 @@ class State:
         """
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)
-        tenure = await exclusive.wait_for_right(key, ttl, arguments.seconds("wait", wait))
+        seconds = arguments.seconds("wait", wait)
+        tenure = await context.until_end(lambda: exclusive.wait_for_right(key, ttl, seconds))
         if isinstance(tenure, exclusive.Found):
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
         try:

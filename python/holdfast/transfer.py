@@ -7,6 +7,7 @@ which is at another revision. An import keeps the ids of the rows, and can be re
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Union
 
 from holdfast._engine.task import wait
@@ -65,7 +66,8 @@ Row = Union[MasterRow, ChangeSourceRow, ObjectRow, ValueRow]
 class Export:
     """An export: all rows of a namespace, at one revision."""
 
-    def __init__(self, stream: Stream[state_pb2.ExportResponse]) -> None:
+    def __init__(self, context: Context, stream: Stream[state_pb2.ExportResponse]) -> None:
+        self._context = context
         self._stream = stream
         self.header = Header.of(stream.first.header)
         """The cluster and the revision of the rows."""
@@ -77,7 +79,7 @@ class Export:
             Unavailable: the stream broke; start a new export.
             LimitReached: as ``SLOW_READER`` if it was not read for 10 s; start a new export.
         """
-        part = await wait(self._stream.receive())
+        part = await self._context.until_end(self._receive)
         if part is None:
             return None
         return [row for row in map(_from_wire, part.rows) if row is not None]
@@ -86,12 +88,15 @@ class Export:
         """Ends the export."""
         self._stream.cancel()
 
+    async def _receive(self) -> state_pb2.ExportResponse | None:
+        return await wait(self._stream.receive())
+
 
 async def export(context: Context) -> Export:
     """Opens an export."""
     request = state_pb2.ExportRequest(namespace=context.namespace)
-    deadline = context.deadline()
-    return Export(await context.engine.runtime.stream(calls.EXPORT, request, deadline))
+    opening = partial(context.engine.runtime.stream, calls.EXPORT, request, context.deadline())
+    return Export(context, await context.until_end(opening))
 
 
 async def import_rows(context: Context, rows: Sequence[Row]) -> int:

@@ -6,9 +6,10 @@ module installs no reactor. Cancelling a Deferred cancels its call.
 
 from __future__ import annotations
 
+import inspect
 from concurrent.futures import Future
-from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union, overload
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -33,6 +34,7 @@ from holdfast._facade.flavour import (
     ClientFacade,
     Facade,
     FollowerFacade,
+    HandleFacade,
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
@@ -46,6 +48,7 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._lease import background
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import standby as _standby
 from holdfast._lease import turn as _turn
@@ -71,12 +74,24 @@ T = TypeVar("T")
 Made = Union[bytes, "Deferred[bytes]"]
 """The result of a caller's function: a value, or a Deferred that fires with one."""
 
+_background = background.Started()
+
 
 def _on_reactor(function: Callable[..., object], *arguments: object) -> None:
     # Imported late, because the import installs the default reactor.
     from twisted.internet import reactor
 
     reactor.callFromThread(function, *arguments)
+
+
+def _call(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Deferred[Any]:
+    """As ``maybeDeferred``, which in Twisted 22.4 returns a coroutine without running it."""
+
+    def begin() -> Any:
+        made = function(*args, **kwargs)
+        return Deferred.fromCoroutine(made) if inspect.iscoroutine(made) else made
+
+    return maybeDeferred(begin)
 
 
 def deferred_of(future: Future[T], undo: Callable[[T], object] | None = None) -> Deferred[T]:
@@ -154,7 +169,7 @@ def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, 
         made: Future[bytes] = Future()
 
         def run() -> None:
-            running = maybeDeferred(function, *arguments)
+            running = _call(function, *arguments)
             running.addCallbacks(
                 lambda value: task.settle(made, value),
                 lambda failure: task.fail(made, failure.value),
@@ -167,12 +182,25 @@ def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, 
 
 
 class Follower(FollowerFacade):
-    """An object's values, in batches; see ``holdfast.follow.Follower``."""
+    """An object's values, in batches; see ``holdfast.follow.Follower``. Takes ``async for``."""
 
-    def next(self) -> Deferred[Batch]:
+    @overload
+    def next(self, seconds: None = None) -> Deferred[Batch]: ...
+    @overload
+    def next(self, seconds: float) -> Deferred[Batch | None]: ...
+    def next(self, seconds: float | None = None) -> Deferred[Batch] | Deferred[Batch | None]:
         """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
-        arrived = deferred_of(task.start(self._core.arrived()))
+        arrived = deferred_of(task.start(self._core.arrived(seconds)))
         return arrived.addCallback(lambda _: self._core.take())
+
+    def __aiter__(self) -> Follower:
+        return self
+
+    async def __anext__(self) -> Batch:
+        await deferred_of(task.start(self._core.arrived_or_stopping()))
+        if self._core.is_stopping or (batch := self._core.take()) is None:
+            raise StopAsyncIteration
+        return batch
 
 
 class JsonObject(Facade[_json_object.NamedObject]):
@@ -208,7 +236,7 @@ def _decoded(key: str, make: task.Make[bytes | None], default: Any = NO_DEFAULT)
 
 
 def _encoding(key: str, make: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, bytes]]:
-    return _from_engine(lambda *old: maybeDeferred(make, *old).addCallback(partial(encode, key)))
+    return _from_engine(lambda *old: _call(make, *old).addCallback(partial(encode, key)))
 
 
 class State(Facade[state.State]):
@@ -418,7 +446,7 @@ class NamedLock(NamedLockFacade):
 
         async def under_the_lock() -> Any:
             async with self:
-                return await maybeDeferred(function, *args, **kwargs)
+                return await _call(function, *args, **kwargs)
 
         return Deferred.fromCoroutine(under_the_lock())
 
@@ -480,6 +508,22 @@ class Standby(Facade[_standby.Standby]):
         """
         return Deferred.fromCoroutine(self._run(work))
 
+    def start(self, work: Callable[[Turn], Awaitable[object]]) -> StandbyHandle:
+        """See ``holdfast.client.Standby.start``.
+
+        The work runs on the reactor's thread. The reactor's shutdown stops the master, and waits
+        for that.
+        """
+        _stop_at_shutdown()
+        run = _background.add(self._core, work)
+
+        async def serve() -> None:
+            with run.serving():
+                await _take_turns(run, work)
+
+        Deferred.fromCoroutine(serve())
+        return StandbyHandle(run)
+
     def stop(self) -> Deferred[None]:
         """See ``holdfast.client.Standby.stop``.
 
@@ -492,18 +536,47 @@ class Standby(Facade[_standby.Standby]):
     async def _run(self, work: Callable[[Turn], Awaitable[T]]) -> T | None:
         with self._core.running(work) as run:
             try:
-                while turn := await deferred_of(task.start(run.next_turn())):
-                    with run.judging(turn, CancelledError):
-                        run.result = await _perform(run, turn, work)
-                return run.result
+                return await _take_turns(run, work)
             finally:
                 await deferred_of(run.leave())
+
+
+class StandbyHandle(HandleFacade):
+    """A master that runs in the background; see :meth:`Standby.start`.
+
+    The end of its ``async with`` block stops it. Dropping the handle does not.
+    """
+
+    def stop(self) -> Deferred[None]:
+        """See ``holdfast.client.StandbyHandle.stop``. The work itself must not wait for it."""
+        return deferred_of(background.stop([self._core]))
+
+    async def __aenter__(self) -> StandbyHandle:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+
+@cache
+def _stop_at_shutdown() -> None:
+    from twisted.internet import reactor
+
+    add: Callable[..., object] = reactor.addSystemEventTrigger
+    add("before", "shutdown", lambda: deferred_of(_background.stop_all()))
+
+
+async def _take_turns(run: _standby.Run[T], work: Callable[[Turn], Awaitable[T]]) -> T | None:
+    while turn := await deferred_of(task.start(run.next_turn())):
+        with run.judging(turn, CancelledError):
+            run.result = await _perform(run, turn, work)
+    return run.result
 
 
 async def _perform(run: _standby.Run[Any], turn: _turn.Turn, work: Callable[[Turn], Any]) -> Any:
     """Awaits the end of the work, even if it or this call is cancelled."""
     run.admit(turn)
-    working: Deferred[Any] = maybeDeferred(work, Turn(turn))
+    working = _call(work, Turn(turn))
     outcome: list[Any] = []
     working.addBoth(outcome.append)
     deferred_of(task.start(turn.cancelled.wait())).addCallback(lambda _: working.cancel())

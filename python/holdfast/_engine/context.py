@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from holdfast._engine.deadline import Deadline
 
 if TYPE_CHECKING:
     from holdfast._call import Call, Req, Res
     from holdfast._engine.engine import Engine
+    from holdfast._engine.task import Make
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -43,6 +46,22 @@ class Context:
     def deadline(self) -> Deadline:
         """The deadline of a call that begins now."""
         return Deadline(self.call_seconds)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether its user was asked to stop. Only the context of a master's turn stops or ends."""
+        return False
+
+    def check(self) -> None:
+        """Raises ``StaleFence`` if the context has ended."""
+
+    async def until_stopping(self, wait: Make[None]) -> None:
+        """Runs a wait, and cancels it when :attr:`is_stopping`."""
+        await wait()
+
+    async def until_end(self, wait: Make[T]) -> T:
+        """Runs a wait that is not a single call. Raises as :meth:`check` when the context ends."""
+        return await wait()
 
     async def read(self, call: Call[Req, Res], request: Req) -> Res:
         """Makes a call that is safe to repeat.

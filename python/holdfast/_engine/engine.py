@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Engine", "Exchange", "Pending", "Stream"]
 
+SESSION_IDLE_MAX = 86_400.0
+"""Longest idle time that the cluster grants a session, in seconds."""
+
 
 class Engine:
     """The connections, session and deadline that all facades of one client share.
@@ -70,8 +73,8 @@ class Engine:
             raise ValueError(f"deadline is {deadline}; a call needs more than 0 seconds")
         self.session_idle = arguments.seconds("session_idle", session_idle)
         self._connected_as = connected_as
-        # One entry at most: `setdefault` creates it without a lock.
-        self._for_leases: dict[None, Engine] = {}
+        # The engines of leases (None), and of turns by their idle time. `setdefault` needs no lock.
+        self._for_leases: dict[float | None, Engine] = {}
         # Keyed by process id, so that a fork needs no lock. A child keeps its parent's runtime but
         # never touches it: freeing it would take locks that the parent's threads may have held.
         self._runtimes: dict[int, Runtime] = {}
@@ -224,12 +227,12 @@ class Engine:
         """
         return task.hand_over(partial(self._close, self.until(deadline), namespace))
 
-    def with_own_session(self) -> Engine:
+    def with_own_session(self, idle: float | None = None) -> Engine:
         """Returns an engine with the same connections and a separate session."""
         return Engine(
             self.endpoints,
             deadline=self.deadline,
-            session_idle=self.session_idle,
+            session_idle=idle or self.session_idle,
             credential=self.credential,
             connected_as=self,
         )
@@ -240,6 +243,16 @@ class Engine:
         return self._for_leases.get(None) or self._for_leases.setdefault(
             None, self.with_own_session()
         )
+
+    def for_writes_of(self, seconds: float) -> Engine:
+        """An engine whose session lets a write take this long, as far as the cluster allows.
+
+        It is this engine if possible, and otherwise closed with it.
+        """
+        idle = min(2 * seconds, SESSION_IDLE_MAX)
+        if idle <= self.session_idle:
+            return self
+        return self._for_leases.setdefault(idle, self.with_own_session(idle))
 
     def until(self, deadline: float | None) -> Deadline:
         """The deadline of a call that begins now and may take ``deadline`` seconds."""

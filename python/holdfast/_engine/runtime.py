@@ -78,7 +78,9 @@ class Runtime:
         self.ends = Ends()
         self.removed_objects: set[int] = set()
         """The ids of the removed objects that reads have warned of."""
-        self.on_stale_fence: set[Callable[[int, int], None]] = set()
+        self.on_stale_fence: set[Callable[[int, int], None]] = (
+            set() if connected_as is None else connected_as.on_stale_fence
+        )
         """Called with the change source and the token of a refused fence, before the writer is."""
         self._token_changes = self.pool.token_changes
 

@@ -22,6 +22,7 @@ from holdfast._engine.engine import Engine
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import turn as _turn
+from holdfast._lease.background import Background
 from holdfast.errors import LeaseLost
 from holdfast.lease import Loss
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from holdfast.changesources import Fence, LockFence
     from holdfast.instance import Instance
     from holdfast.masters import Lease
+    from holdfast.standby import StandbyStatus
 
     P = ParamSpec("P")
 
@@ -302,6 +304,26 @@ class TurnFacade(Facade[_turn.Turn]):
     def is_stopping(self) -> bool:
         """Whether the work should end its step and return. Only reads the clock and never waits."""
         return self._core.is_stopping
+
+
+class HandleFacade(Facade[Background]):
+    """The non-blocking methods of a started standby."""
+
+    @property
+    def status(self) -> StandbyStatus:
+        """What the master is doing in this process. Makes no call, and never waits.
+
+        It is for reports. Only the work may act as the owner.
+        """
+        return self._core.status
+
+    @property
+    def last_error(self) -> str | None:
+        """The error of a current outage, else that of a pause until a minute after it, or None.
+
+        If the master has ended without a stop, or runs in another process, this says why.
+        """
+        return self._core.last_error
 
 
 class WatchFacade(Facade[watch.Watch]):

@@ -4,33 +4,42 @@ Invariants:
 - Each turn has a new lease, with a new random instance, so no late request for an earlier lease
   can end it.
 - Only the candidate's own leases are closed. That of another process has to end by itself.
+- A lease that is granted while the candidate leaves is closed too. It would block the name.
+- Any thread may read the status and the outage.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import math
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Callable
 
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, boottime, task
+from holdfast._engine.life import Loss
 from holdfast._lease import moves as _moves
-from holdfast._lease.turn import Turn
+from holdfast._lease.rival import Rival
+from holdfast._lease.turn import Turn, notice_of
 from holdfast.changesources import ChangeSources
-from holdfast.errors import HeldBy, HoldfastError, LeaseHeld, Refused
+from holdfast.errors import HoldfastError, LeaseHeld, Refused
 from holdfast.instance import Instance
 from holdfast.lease import LeaseHolder
 from holdfast.masters import Masters
-from holdfast.watch import MasterFilter, Watch
+from holdfast.standby import StandbyStatus
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
     from holdfast._engine.context import Context
 
 log = logging.getLogger("holdfast")
 
 _PAUSE = 0.1
 """Shortest time between two attempts, in seconds."""
-_SILENT_START = 2.0
-"""How long a new master tries to reach the cluster before it logs an outage, in seconds."""
+ANSWER_MAX = 2.0
+"""How long silence does not count as an outage, in seconds: enough for an election."""
 _REPORT_MAX = 0.1
 """How long the report of a cut-off may delay the release, in seconds. The deadline is near."""
 _PASSING = frozenset(
@@ -70,16 +79,45 @@ class Settings:
 
 
 class Candidate:
-    """A master that waits for its change source. No method may be called while work runs."""
+    """A master that waits for its change source. No coroutine may be called while work runs.
 
-    def __init__(self, settings: Settings) -> None:
+    Args:
+        settings: who it is, and what it waits for.
+        waits_for_name: whether it waits while another process renews a lease of its name.
+    """
+
+    def __init__(self, settings: Settings, *, waits_for_name: bool) -> None:
         self._settings = settings
+        self._waits_for_name = waits_for_name
         self._instance = Instance.random()
+        self._opening: Future[LeaseHolder] | None = None
         # Kept until the cluster has ended it: an outage ends a lease only for its holder.
         self._lease: LeaseHolder | None = None
         self._is_new = True
-        self._is_outage_logged = False
+        # The last known status, and until when it holds without news. They are replaced together.
+        self._known = (StandbyStatus.CONNECTING, math.inf)
+        self._outage: HoldfastError | None = None
         self.turn: Turn | None = None
+
+    @property
+    def status(self) -> StandbyStatus:
+        """What it waits for."""
+        status, until = self._known
+        lease = self._lease
+        if lease is not None and lease.life.loss() in (None, Loss.EXPIRED):
+            is_overdue = lease.failure is not None or lease.life.remaining() <= notice_of(lease)
+            status = StandbyStatus.CONNECTING if is_overdue else status
+        return status if boottime.now() < until else StandbyStatus.CONNECTING
+
+    @property
+    def outage(self) -> HoldfastError | None:
+        """Why the cluster is out of reach, once a call has failed."""
+        lease = self._lease
+        return self._outage or (None if lease is None else lease.failure)
+
+    def note(self, status: StandbyStatus) -> None:
+        """Sets the status, and forgets an outage."""
+        self._known, self._outage = (status, math.inf), None
 
     async def next_turn(self) -> Turn:
         """Ends the last turn, and waits for the next one, through any outage."""
@@ -95,12 +133,18 @@ class Candidate:
 
     async def leave(self) -> None:
         """Frees the change source, the name and the place in the queue. May be repeated."""
+        self._doubt()
         turn, self.turn = self.turn, None
         if turn is not None:
             was_killed = turn.moves.is_moving and turn.cancelled.told
             turn.end()
             if was_killed:
                 await task.first_or_cancel(_REPORT_MAX, task.start(turn.moves.report_kill()))
+        opening, self._opening = self._opening, None
+        if opening is not None:
+            await task.first_or_cancel(None, opening)
+            if opening.exception() is None:
+                self._lease = opening.result()
         lease = self._lease
         if lease is not None:
             try:
@@ -116,32 +160,57 @@ class Candidate:
 
     async def _attempt(self) -> Turn:
         given = self._settings
-        context = given.context.at_most(_SILENT_START) if self._is_new else given.context
+        context = given.context.at_most(ANSWER_MAX) if self._is_new else given.context
         self._is_new = False
         source = await ChangeSources(context).find_id(given.source)
         context = given.context.here()
-        lease = self._lease = await self._open_lease(context)
-        self._instance = Instance.random()
+        while (lease := await self._open_or_wait(context, source)) is None:
+            self._doubt()
         await _moves.announce(lease, source)
-        self._is_outage_logged = False
         log.info("master %s stands by for %s", given.master, given.source)
-        claim = await lease.hold_claim(source)
+        queued = partial(self.note, StandbyStatus.STANDING_BY)
+        claim = await lease.guard(lease.claims.hold(source, queued))
+        queued()
         turn = self.turn = Turn(context, claim, given.master, given.on_overdue)
         await turn.begin()
         log.info("master %s owns %s (fence %d)", given.master, given.source, claim.fence.token)
         return turn
 
-    async def _open_lease(self, context: Context) -> LeaseHolder:
+    async def _open_or_wait(self, context: Context, source: int) -> LeaseHolder | None:
+        """Opens a lease. Returns None when an earlier lease, which was in the way, has ended."""
         given = self._settings
-        while True:
-            try:
-                return await LeaseHolder.open(
-                    context, given.master, self._instance, given.ttl, given.grace
-                )
-            except LeaseHeld as error:
-                log.info("master %s waits for an earlier lease of its name to end", given.master)
-                if await _is_renewed(context, error.held_by):
-                    raise
+        opening = self._opening = task.start(
+            LeaseHolder.open(context, given.master, self._instance, given.ttl, given.grace)
+        )
+        await task.first(opening)  # If this is cancelled, `leave` takes the opening over.
+        self._opening = None
+        try:
+            self._lease = opening.result()
+        except LeaseHeld as refusal:
+            await self._wait_for_name(context, source, refusal)
+            return None
+        self._instance = Instance.random()
+        return self._lease
+
+    async def _wait_for_name(self, context: Context, source: int, refusal: LeaseHeld) -> None:
+        given = self._settings
+        self.note(StandbyStatus.WAITING_FOR_NAME)
+        if self._waits_for_name:
+            log.info("master %s waits for its name, which another process has", given.master)
+            # No lease tells of an outage here, so the calls must.
+            with contextlib.closing(
+                Rival(context.at_most(ANSWER_MAX), refusal, given.ttl)
+            ) as rival:
+                await rival.outwait(source, given.source)
+        else:
+            log.info("master %s waits for an earlier lease of its name to end", given.master)
+            with contextlib.closing(Rival(context, refusal, given.ttl)) as rival:
+                if await rival.is_renewed():
+                    raise refusal
+
+    def _doubt(self) -> None:
+        """Keeps the status for a moment, so that a handover does not look like an outage."""
+        self._known = (self.status, min(self._known[1], boottime.now() + ANSWER_MAX))
 
     def _is_passing(self, error: HoldfastError) -> bool:
         if error.reason is not None:
@@ -150,29 +219,9 @@ class Candidate:
         return self._settings.context.engine.runtime.pool.faults() is None
 
     def _note_failure(self, error: HoldfastError) -> None:
-        if error.reason is not None or self._is_outage_logged:
+        if error.reason is not None or self._outage is not None:
             log.debug("master %s tries again: %s", self._settings.master, error)
         else:
-            self._is_outage_logged = True
             log.warning("master %s waits for the cluster: %s", self._settings.master, error)
-
-
-async def _is_renewed(context: Context, held: HeldBy) -> bool:
-    """Waits until the lease of another process is renewed, or ends."""
-    masters, times = Masters(context), set()
-    watch = await Watch.open(context, [MasterFilter(held.master_id)], None)
-    changed = task.start(watch.next())
-    try:
-        while (found := await masters.get(held.master_id)) and found.lease_id == held.lease_id:
-            times.add(found.last_active_unix_ms)
-            if len(times) > 1:
-                return True
-            # The end is an event, but a renewal is not. One is due within this time.
-            await task.first(changed, seconds=max(held.remaining / 3, _PAUSE))
-            if changed.done():
-                changed.result()
-                changed = task.start(watch.next())
-    finally:
-        changed.cancel()
-        watch.close()
-    return False
+        if error.reason is None:
+            self._known, self._outage = (StandbyStatus.CONNECTING, math.inf), error

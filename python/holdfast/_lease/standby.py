@@ -1,11 +1,13 @@
 """A standby as its program sees it: when the work runs, and what its end means.
 
 The work runs on the caller's thread or event loop. A flavour adds only its way to wait and to
-cancel; ``candidate`` gets the turns, and ``turn`` keeps their time.
+cancel; ``candidate`` gets the turns, and ``turn`` keeps their time. ``background`` has the variant
+that only a stop ends.
 
 Invariants:
 - The change source is released only while no work runs, also if the client is closed.
 - A run belongs to one process. A forked child neither stops it nor releases anything.
+- An error that ends a run is also logged, because nobody may be waiting for that run.
 """
 
 from __future__ import annotations
@@ -45,6 +47,10 @@ class Standby:
         # By process id. `setdefault` lets only one of several threads in.
         self._runs: dict[int, Run[Any]] = {}
 
+    @property
+    def settings(self) -> Settings:
+        return self._settings
+
     def stop(self) -> None:
         """Stops the current run and all later ones."""
         self._is_stopped = True
@@ -52,28 +58,36 @@ class Standby:
             run.stop()
 
     async def ended(self) -> None:
-        """Waits until the current run, if there is one, has returned."""
+        """Waits until the current run, if there is one, has ended or given up on its work."""
         if run := self._runs.get(os.getpid()):
-            await run.ended.wait()
+            await task.any_of(run.ended, run.given_up)
 
     @contextlib.contextmanager
     def running(self, work: object) -> Iterator[Run[Any]]:
         """Surrounds a call of ``run``."""
-        if not callable(work):
-            raise arguments.wrong("work", work, "a function that takes a turn")
         run: Run[Any] = Run(self._settings)
         try:
-            if self._runs.setdefault(run.pid, run) is not run:
-                raise RuntimeError(f"master {self._settings.master!r} is already running")
-            run.end_with_client()
-            if self._is_stopped:
-                run.stop()
+            self.add(run, work)
             yield run
         finally:
-            if self._runs.get(os.getpid()) is run:
-                run.leave()  # A signal handler may have raised before the flavour got this far.
-                del self._runs[run.pid]
-                run.ended.tell(True)
+            self.remove(run)
+
+    def add(self, run: Run[Any], work: object) -> None:
+        """Makes a run the current one. Call :meth:`remove` afterwards, even if this raises."""
+        if not callable(work):
+            raise arguments.wrong("work", work, "a function that takes a turn")
+        if self._runs.setdefault(run.pid, run) is not run:
+            raise RuntimeError(f"master {self._settings.master!r} is already running")
+        run.end_with_client()
+        if self._is_stopped:
+            run.stop()
+
+    def remove(self, run: Run[Any]) -> None:
+        """Ends a run whose work has ended."""
+        if self._runs.get(os.getpid()) is run:
+            run.leave()  # A signal handler may have raised before the flavour got this far.
+            del self._runs[run.pid]
+            run.ended.tell(True)
 
 
 class _TooLate(Exception):
@@ -83,14 +97,22 @@ class _TooLate(Exception):
 class Run(Generic[T]):
     """One call of ``run``. The coroutines are for the loop's thread."""
 
+    _WAITS_FOR_NAME = False
+
     def __init__(self, settings: Settings) -> None:
         self.pid = os.getpid()
         self.result: T | None = None
         """The flavour stores the result of the work here, inside :meth:`judging`."""
         self.ended: task.Signal[bool] = task.Signal()
+        self.given_up: task.Signal[bool] = task.Signal()
+        """Fires if a stop with a time limit no longer waits for the work."""
+        self.thread = threading.current_thread()
+        """The thread of the work."""
+        self.work_task: object = None
+        """The task of the work, under asyncio."""
         self._settings = settings
-        self._candidate = Candidate(settings)
-        self._thread = threading.current_thread()
+        self._candidate = Candidate(settings, waits_for_name=self._WAITS_FOR_NAME)
+        self._seeking: Future[Turn | None] = task.done(None)
         self._stopped: task.Signal[bool] = task.Signal()
         self._cancellation: BaseException | None = None
         self._leaving: Future[None] | None = None
@@ -117,7 +139,8 @@ class Run(Generic[T]):
         """Ends the last turn, and waits for the next one. None: the run is over."""
         if self._is_last:
             return None
-        return await task.unless(self._stopped, self._candidate.next_turn)
+        self._seeking = task.start(task.unless(self._stopped, self._seek))
+        return await task.wait(self._seeking)
 
     def admit(self, turn: Turn) -> None:
         """Called right before the work, which a busy event loop may reach long after the grant."""
@@ -135,22 +158,15 @@ class Run(Generic[T]):
             yield
         except _TooLate:
             pass
-        except cancelled:
-            if turn.cancelled.told:
-                log.warning("master %s has cancelled its work", self._settings.master)
-            elif not turn.is_stopping:  # Work may stop by cancelling what it awaits.
+        except BaseException as error:
+            # Work may also stop by cancelling what it awaits.
+            if isinstance(error, cancelled) and turn.is_stopping:
+                if turn.cancelled.told:
+                    log.warning("master %s has cancelled its work", self._settings.master)
+            elif not self._outlasts(turn, error):
                 raise
-        except Exception as error:
-            if not self._rejoins(turn):
-                raise
-            level = logging.INFO if isinstance(error, (StaleFence, LeaseLost)) else logging.ERROR
-            message = "the work of master %s failed while it stopped: %s"
-            log.log(level, message, self._settings.master, error, exc_info=level == logging.ERROR)
         else:
-            if self._rejoins(turn):
-                self.result = None
-            elif not self._is_last:
-                self._stopped.tell(True)
+            self._note_return(turn)
         finally:
             turn.is_working = False
         if self._cancellation is not None:
@@ -164,6 +180,37 @@ class Run(Generic[T]):
     def _is_last(self) -> bool:
         return bool(self._stopped.told) or self.pid != os.getpid()
 
+    async def _seek(self) -> Turn:
+        try:
+            return await self._candidate.next_turn()
+        except HoldfastError as error:
+            log.error("master %s cannot stand by, and ends: %s", self._settings.master, error)
+            raise
+
+    def _outlasts(self, turn: Turn, error: BaseException) -> bool:
+        """Logs an error of the work; returns whether the run goes on."""
+        if isinstance(error, (KeyboardInterrupt, SystemExit, GeneratorExit)):
+            return False
+        if isinstance(error, Exception) and self._rejoins(turn):
+            self._log_late(error)
+            return True
+        message = "master %s has failed in its work, and ends: %r"
+        log.error(message, self._settings.master, error, exc_info=error)
+        return False
+
+    def _note_return(self, turn: Turn) -> None:
+        if self._rejoins(turn):
+            self.result = None
+        elif not self._is_last:
+            log.info("master %s ends, because its work has returned", self._settings.master)
+            self._stopped.tell(True)
+
+    def _log_late(self, error: BaseException) -> None:
+        is_expected = isinstance(error, (StaleFence, LeaseLost))
+        level, traced = (logging.INFO, None) if is_expected else (logging.ERROR, error)
+        message = "the work of master %s failed while it stopped: %s"
+        log.log(level, message, self._settings.master, error, exc_info=traced)
+
     def _rejoins(self, turn: Turn) -> bool:
         # In this order: `stop` may come in between, and also makes the turn stop.
         return turn.is_stopping and not self._is_last
@@ -175,8 +222,11 @@ class Run(Generic[T]):
         await task.wait(task.follow(self._leaving))
 
     async def _leave(self) -> None:
+        # After a stop from another thread, the search for a turn may end a round later.
+        await task.first(self._seeking)
         try:
             await task.within(_LEAVE_MAX, task.start(self._candidate.leave()))
+            log.info("master %s has stopped", self._settings.master)
         except (TimeoutError, HoldfastError) as error:
             why = str(error) or "the cluster does not answer"
             log.warning("master %s leaves its lease to expire: %s", self._settings.master, why)
@@ -187,7 +237,7 @@ class Run(Generic[T]):
         self.stop()
         turn = self._candidate.turn
         # At the exit, only a daemon thread can go on with its work.
-        if turn is None or not turn.is_working or (is_exit and not self._thread.daemon):
+        if turn is None or not turn.is_working or (is_exit and not self.thread.daemon):
             await self._left()
             return
         if not is_exit:

@@ -4,7 +4,7 @@ A turn's *deadline* is the time at which another master may start. It is set by 
 fifth of the lease is left. The work is then
 
 1. *asked* to stop, at once;
-2. *cut off* just before the deadline: it is cancelled if it can be, and its calls fail;
+2. *cut off* just before the deadline: it is cancelled if it can be, and its calls and waits fail;
 3. *overdue* if it still runs at the deadline.
 
 Invariant: a request to stop and a deadline are final, even if a late renewal saves the lease.
@@ -15,16 +15,16 @@ from __future__ import annotations
 import logging
 import math
 import os
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Callable
+from typing import TYPE_CHECKING, Callable, TypeVar, cast
 
 from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
 from holdfast._lease.moves import MoveListener
-from holdfast.errors import Applied, ClaimEnded
+from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown
 from holdfast.state import State
 
 if TYPE_CHECKING:
@@ -32,8 +32,11 @@ if TYPE_CHECKING:
 
     from holdfast._call import Call, Req, Res
     from holdfast.held_claim import HeldClaim
+    from holdfast.lease import LeaseHolder
 
 log = logging.getLogger("holdfast")
+
+T = TypeVar("T")
 
 _MARGIN_MAX = 0.5
 """Longest time from the cut-off to the deadline, in seconds. Cancelled work unwinds in it."""
@@ -41,6 +44,11 @@ _TAKEN_NOTICE = 1.0
 """How long work may unwind if its claim is taken without warning, in seconds."""
 _EXPIRED_NOTICE = 0.1
 """The same if the lease has expired while the process was suspended."""
+
+
+def notice_of(lease: LeaseHolder) -> float:
+    """How long before the end of a lease its work is asked to stop, in seconds."""
+    return (lease.grace or lease.lease.ttl) / 5
 
 
 class Turn:
@@ -58,20 +66,22 @@ class Turn:
         """Set by the thread of the work."""
         self.cancelled: task.Signal[bool] = task.Signal()
         """Fires at the cut-off. Calls fail only after it, so that work sees its cancellation."""
+        self.asked: task.Signal[str] = task.Signal()
+        """Fires with the reason when the work is asked to stop."""
+        self.cut: task.Signal[bool] = task.Signal()
+        """Fires when the calls fail."""
         self.moves = MoveListener(claim, partial(self._end_by, "the change source is being moved"))
         self._master = master
         self._on_overdue = on_overdue
         self._pid = os.getpid()
-        self._notice = (claim.lease.grace or claim.lease.lease.ttl) / 5
-        self._asked: task.Signal[str] = task.Signal()
-        self._cut: task.Signal[bool] = task.Signal()
+        self._notice = notice_of(claim.lease)
         self._deadline = math.inf
         self._is_over = False
         self._pending: list[Future[None] | loop.Timer] = []
         # With this timeout, an outage fails no call before the work has been asked to stop.
-        seconds = max(context.call_seconds, claim.lease.lease.ttl)
-        cluster = claim.lease.context.cluster
-        own = _TurnContext(context.engine, context.namespace, seconds, cluster, self._cut)
+        ttl = claim.lease.lease.ttl
+        engine, seconds = context.engine.for_writes_of(ttl), max(context.call_seconds, ttl)
+        own = _TurnContext(engine, context.namespace, seconds, claim.lease.context.cluster, self)
         self.state = State(own, claim.fence)
 
     @property
@@ -82,7 +92,7 @@ class Turn:
             return True
         if self.claim.lease.life.remaining() <= self._notice:
             self.ask("the lease is running out")
-        return self._asked.told is not None
+        return self.asked.told is not None
 
     async def wait_stopping(self, seconds: float | None = None) -> bool:
         """Sleeps for ``seconds``, but wakes when the work should stop; returns whether it should.
@@ -91,14 +101,14 @@ class Turn:
         """
         limit = None if seconds is None else arguments.seconds("seconds", seconds)
         if not self.is_stopping:
-            await self._asked.wait(limit)
+            await self.asked.wait(limit)
         return self.is_stopping
 
     def ask(self, why: str) -> None:
         """Asks the work to stop."""
         # A forked child must not wake its copies of the parent's coroutines.
         if self._pid == os.getpid():
-            self._asked.tell(why)
+            self.asked.tell(why)
 
     async def begin(self) -> None:
         """Confirms the claim, and starts to follow its moves and its lease."""
@@ -108,7 +118,7 @@ class Turn:
         while claim.is_live and lease.life.remaining() < 2 * self._notice:
             await task.any_of(lease.renewals.changed, claim.life.lost, seconds=self._notice)
         self._pending.append(task.spawn(self.moves.listen()))
-        self._asked.waiter().add_done_callback(self._note_request)
+        self.asked.waiter().add_done_callback(self._note_request)
         claim.life.lost.waiter().add_done_callback(self._note_loss)
         _keeper.keep(self._look)
 
@@ -116,7 +126,12 @@ class Turn:
         """Ends a turn whose work does not run. Wakes the threads and tasks that it has left."""
         self._disarm()
         self.ask("the turn is over")
-        self._cut_off()
+        self.cut_off()
+
+    def cut_off(self) -> None:
+        """Cancels the work if that is possible, and fails its calls."""
+        self.cancelled.tell(True)
+        self.cut.tell(True)
 
     def _look(self) -> float | None:
         """Returns how long the lease allows the work to go on unasked, or None to look no more."""
@@ -136,13 +151,9 @@ class Turn:
             left = deadline - boottime.now()
             margin = min(left / 5, _MARGIN_MAX)
             later = loop.here().call_later
-            self._pending.append(later(left - margin, self._cut_off))
+            self._pending.append(later(left - margin, self.cut_off))
             # A little early, so that `on_overdue` can end the process in time.
             self._pending.append(later(left - margin / 5, self._note_overdue))
-
-    def _cut_off(self) -> None:
-        self.cancelled.tell(True)
-        self._cut.tell(True)
 
     def _note_request(self, why: Future[str]) -> None:
         if not self._is_over:
@@ -151,7 +162,7 @@ class Turn:
     def _note_loss(self, loss: Future[Loss]) -> None:
         notice = _EXPIRED_NOTICE if loss.result() == Loss.EXPIRED else _TAKEN_NOTICE
         self._end_by("the change source is lost", boottime.now() + notice)
-        self._cut_off()
+        self.cut_off()
 
     def _note_overdue(self) -> None:
         self._disarm()
@@ -168,19 +179,39 @@ class Turn:
 
 @dataclass(frozen=True)
 class _TurnContext(Context):
-    """Ends its calls at the cut-off, so that an outage does not hold up work that blocks."""
+    """Ends its calls and waits at the cut-off, so that nothing holds up work that blocks."""
 
-    cut: task.Signal[bool] = field(default_factory=task.Signal)
+    # It has a default only because the fields before it do.
+    turn: Turn = cast("Turn", None)  # noqa: RUF009
+
+    @property
+    def is_stopping(self) -> bool:
+        return self.turn.is_stopping
+
+    def check(self, applied: Applied = Applied.NO) -> None:
+        if self.turn.cut.told:
+            raise ClaimEnded("STALE_FENCE", "the master's turn is over", applied=applied)
+
+    async def until_stopping(self, wait: task.Make[None]) -> None:
+        if not self.is_stopping:
+            await task.unless(self.turn.asked, wait)
+
+    async def until_end(self, wait: task.Make[T], applied: Applied = Applied.NO) -> T:
+        self.check()
+        result = await task.unless(self.turn.cut, wait)
+        if result is None:
+            self.check(applied)
+        return cast("T", result)
 
     async def read(self, call: Call[Req, Res], request: Req) -> Res:
-        return await self._until_cut(partial(super().read, call, request), Applied.NO)
+        return await self.until_end(partial(super().read, call, request))
 
     async def write(self, call: Call[Req, Res], request: Req) -> Res:
-        applied = Applied.NO if self.cut.told else Applied.UNKNOWN
-        return await self._until_cut(partial(super().write, call, request), applied)
-
-    async def _until_cut(self, send: task.Make[Res], applied: Applied) -> Res:
-        answer = await task.unless(self.cut, send)
-        if answer is None:
-            raise ClaimEnded("STALE_FENCE", "the master's turn is over", applied=applied)
-        return answer
+        try:
+            return await self.until_end(partial(super().write, call, request), Applied.UNKNOWN)
+        except (NotApplied, OutcomeUnknown):
+            # No session lasts long enough for a ttl above 12 hours. The master must still go on.
+            ttl = self.turn.claim.lease.lease.ttl
+            if min(self.call_seconds, ttl) > self.engine.session_idle / 2:
+                self.turn.ask("a write has had no answer for as long as a session allows")
+            raise

@@ -14,12 +14,19 @@ from twisted.internet import defer
 
 import holdfast.twisted
 from holdfast import Client, aio
+from tests.support.cluster import wait_until
 from tests.support.scale import HANG
+from tests.support.threads import begin
 
 
 async def got(result: Any) -> Any:
     """The result of a call in any flavour."""
     return await result if inspect.isawaitable(result) else result
+
+
+async def until(flavour: Any, condition: Callable[[], object]) -> None:
+    """Waits for a condition, which is checked on another thread, so that an event loop goes on."""
+    await got(flavour.wait(begin(wait_until, condition, "the condition holds")))
 
 
 class Blocking:
@@ -28,13 +35,18 @@ class Blocking:
     Client: Any = Client
 
     def run(self, main: Coroutine[Any, Any, Any]) -> Any:
-        with pytest.raises(StopIteration) as end:
+        try:
             main.send(None)
-        return end.value.value
+        except StopIteration as end:
+            return end.value
+        pytest.fail("it has awaited something")
 
     def function(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """A coroutine function, in the form that the client takes."""
         return lambda *arguments: self.run(function(*arguments))
+
+    def wait(self, future: Future[Any]) -> Any:
+        return future.result(HANG)
 
 
 class Asyncio:

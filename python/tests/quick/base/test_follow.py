@@ -14,6 +14,7 @@ import pytest
 from holdfast import BadRequest, Compacted, NotFound, OtherCluster, aio, follow, state, watch
 from holdfast.transfer import ValueRow
 from tests.support.cluster import run_cluster, wait_until
+from tests.support.flavours import got, in_flavours
 from tests.support.scale import HANG
 from tests.support.threads import begin
 
@@ -44,6 +45,19 @@ def test_values_come_by_revision_and_then_each_change(cluster, client, object_id
                 await follower.next()
 
     asyncio.run(resume())
+
+
+@in_flavours()
+async def test_a_wait_with_a_time_limit_loses_no_batch(own, object_id):
+    follower = own.state.follow(object_id)
+    for seconds in (0, 0.01):
+        assert await got(follower.next(seconds)) is None
+    await got(own.state.set(object_id, "key", b"1"))
+    assert (await got(follower.next(HANG))).values == {"key": b"1"}
+    with pytest.raises(TypeError, match="seconds is of type str"):
+        await got(follower.next("1s"))
+    with pytest.raises(NotFound):
+        await got(own.state.follow(object_id + 1).next(HANG))
 
 
 def test_writes_between_two_pages_keep_their_order(client, object_id, monkeypatch):

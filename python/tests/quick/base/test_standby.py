@@ -4,62 +4,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
 import subprocess
 import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
+from twisted.internet import defer
 
-from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence
+import holdfast.twisted
+from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence, aio
 from holdfast._lease import standby as _standby
-from holdfast._wire import calls, moves_pb2
 from holdfast.instance import Instance
-from tests.support.claims import queue_of, token_of
+from tests.support.claims import Source
 from tests.support.cluster import wait_until
-from tests.support.flavours import Asyncio, Twisted, got, in_flavours
+from tests.support.flavours import Asyncio, Twisted, got, in_flavours, until
 from tests.support.fork import in_child
 from tests.support.scale import HANG, NEVER, bound, lasting
+from tests.support.threads import begin
 
 
-class Source:
-    """The change source ``s``, as an operator and a rival master see it."""
-
-    def __init__(self, client):
-        self._client = client
-        self.id = client.changesources.find_id("s")
-
-    @property
-    def token(self):
-        return token_of(self._client, self.id)
-
-    @property
-    def queue(self):
-        return queue_of(self._client, self.id)
-
-    def add_rival(self):
-        """Returns the lease of a master that owns the source or waits for it."""
-        lease = self._client.masters.open_lease("rival", Instance.random(), NEVER).id
-        self._client.changesources.await_claim(lease, self.id)
-        return lease
-
-    def move(self, seconds):
-        """Begins a move to a rival that gives up, so the source comes back. Nobody forces it."""
-        request = moves_pb2.BeginMoveRequest(
-            namespace=self._client.namespace,
-            changesource_id=self.id,
-            lease_id=self.add_rival(),
-            wait_ms=round(seconds * 1000),
-        )
-        assert self._client.engine.write(calls.BEGIN_MOVE, request).result().token
-        self._client.masters.close_lease(request.lease_id)
-
-    def take(self):
-        self._client.changesources.set_master(self.id, None)
-
-
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def source(client, monkeypatch):
     monkeypatch.setattr(_standby, "_LEAVE_MAX", bound(_standby._LEAVE_MAX))
     return Source(client)
@@ -229,6 +197,151 @@ async def test_the_deferred_of_stop_fires_after_the_run(own, source):
     wait_until(lambda: source.token, "it owns the source")
     await standby.stop()
     assert (results, source.token) == ([None], None)
+
+
+@in_flavours()
+async def test_the_end_of_a_run_is_logged_in_case_nobody_waits_for_it(flavour, own, caplog):
+    async def work(_):
+        pass
+
+    caplog.set_level(logging.INFO, "holdfast")
+    await got(own.standby("s", "m", ttl=NEVER).run(flavour.function(work)))
+    assert "master m ends, because its work has returned" in caplog.text
+    for name, error in [("m", ZeroDivisionError), ("", BadRequest)]:
+        with pytest.raises(error):
+            await got(own.standby("s", name, ttl=NEVER).run(lambda _: 1 / 0))
+    failed, refused = [one for one in caplog.records if one.levelno >= logging.ERROR]
+    assert "master m has failed in its work, and ends: ZeroDivisionError" in failed.message
+    assert failed.exc_info
+    assert "cannot stand by, and ends" in refused.message
+
+
+@in_flavours()
+async def test_a_loop_over_a_follower_ends_when_the_work_is_asked_to_stop(flavour, own):
+    seen = []
+
+    async def work(turn):
+        await got(turn.state.object("a", "A").set("key", 1))
+        follower = turn.state.follow(await got(turn.state.get_object_id("a", "A")))
+        if hasattr(follower, "__iter__"):
+            for batch in follower:
+                seen.append(batch.values)
+        else:
+            async for batch in follower:
+                seen.append(batch.values)
+        # Work that winds down can still wait for what it needs.
+        await got(turn.state.object("a", "A").set("key", 2))
+        return (await got(follower.next())).values
+
+    standby = own.standby("s", "m", ttl=NEVER)
+    begin(lambda: (wait_until(lambda: seen, "it follows"), standby.stop()))
+    assert await got(standby.run(flavour.function(work))) == {"key": b"2"}
+    assert seen == [{"key": b"1"}]
+
+
+@pytest.mark.parametrize("wait", ["follow", "create_exclusive"])
+def test_the_end_of_a_turn_ends_a_wait(client, object_id, wait):
+    is_creating, may_create = threading.Event(), threading.Event()
+
+    def create(_):
+        is_creating.set()
+        may_create.wait(NEVER)
+        return b""
+
+    def work(turn):
+        if wait == "follow":
+            follower = turn.state.follow(object_id)
+            waiting = begin(follower.next)
+            wait_until(lambda: follower._core._watch, "it waits")
+        else:
+            begin(client.state.create_exclusive, object_id, "key", create, ttl=HANG)
+            assert is_creating.wait(HANG)
+            revision = client.state.list_state_page(object_id).revision
+            waiting = begin(turn.state.create_exclusive, object_id, "key", create, wait=math.inf)
+            wait_until(lambda: client.state.list_state_page(object_id).revision > revision, "waits")
+        return waiting
+
+    waiting = client.standby("s", "m", ttl=NEVER).run(work)
+    assert isinstance(waiting.exception(HANG), StaleFence)
+    may_create.set()
+
+
+def test_an_old_owner_gets_nothing_that_has_already_arrived(client, object_id):
+    for key in "ab":
+        client.state.set(object_id, key, b"")
+
+    def work(turn):
+        follower, export = turn.state.follow(object_id), turn.state.export()
+        assert (next(follower).values, bool(next(export))) == ({"a": b""}, True)
+        return follower, export
+
+    follower, export = client.standby("s", "m", ttl=NEVER).run(work)
+    assert list(follower) == []
+    for wait in (follower.next, lambda: follower.next(HANG), lambda: next(export)):
+        with pytest.raises(StaleFence):
+            wait()
+
+
+@pytest.mark.parametrize("first", ["run", "work"])
+def test_the_end_of_asyncio_run_cancels_the_work_once(cluster, namespace, source, first):
+    tasks, written = {}, []
+
+    async def work(turn):
+        tasks["work"] = asyncio.current_task()
+        try:
+            await asyncio.Future()
+        finally:
+            written.append(await turn.state.object("a", "A").set("key", turn.is_stopping))
+
+    async def main():
+        async with aio.Client(cluster.endpoints, namespace=namespace) as own:
+            tasks["run"] = asyncio.ensure_future(own.standby("s", "m", ttl=NEVER).run(work))
+            await until(Asyncio(), lambda: "work" in tasks)
+            # `asyncio.run` does the same, in the order of a set.
+            for name in sorted(tasks, key=lambda name: name != first):
+                tasks[name].cancel()
+            await asyncio.wait(tasks.values())
+
+    asyncio.run(main())
+    assert (written, tasks["run"].cancelled(), source.token) == ([True], True, None)
+
+
+@in_flavours(Twisted)
+async def test_coroutine_functions_run_under_twisted_22_4(own, monkeypatch):
+    def maybe_deferred(function, *arguments, **options):
+        made = function(*arguments, **options)
+        return made if isinstance(made, defer.Deferred) else defer.succeed(made)
+
+    async def one(*_):
+        return b"1"
+
+    async def two(*_):
+        return 2
+
+    async def work(turn):
+        await turn.state.update(await turn.state.get_object_id("a", "A"), "one", one)
+        values = turn.state.object("a", "A")
+        return await values.get("one"), await values.atomic_create("two", two)
+
+    monkeypatch.setattr(holdfast.twisted, "maybeDeferred", maybe_deferred)
+    assert await own.standby("s", "m", ttl=NEVER).run(work) == (1, 2)
+    assert await own.locks.lock("a", ttl=NEVER).run(two) == 2
+
+
+def test_the_longest_ttl_gets_the_longest_session(client, source):
+    def work(turn):
+        values = turn.state.object("a", "A")
+        values.set("key", 1)
+        idle = turn._core.state._context.engine.runtime.sessions._current.idle
+        source.take()
+        with pytest.raises(StaleFence):
+            values.set("key", 2)
+        is_stopping = turn.is_stopping
+        standby.stop()
+        return idle, is_stopping
+
+    standby = client.standby("s", "m", ttl=86_400)
+    assert standby.run(work) == (86_400, True)
 
 
 def test_an_interrupt_releases_and_propagates_even_during_a_move(client, source):

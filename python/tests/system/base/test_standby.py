@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import queue
 import subprocess
 import sys
 import time
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from holdfast import AccessDenied, Applied, StaleFence
+from holdfast import AccessDenied, Applied, StaleFence, aio
+from holdfast._engine import engine
 from tests.support.checkout import ROOT
 from tests.support.claims import queue_of, token_of
 from tests.support.cluster import run_cluster, wait_until
@@ -23,6 +26,7 @@ from tests.support.hidden import HiddenCluster
 from tests.support.patience import hurried, wait_until_attached
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, NEVER, bound, is_timed, lasting, report, scale, summary
+from tests.support.threads import begin
 from tests.system.base.mixed_masters import SOURCE, MixedMasters
 
 
@@ -93,6 +97,29 @@ def test_an_outage_is_logged_once_and_a_new_cluster_is_joined(caplog):
             assert old.is_stopping
 
 
+@pytest.mark.parametrize("is_session_long_enough", [True, False])
+def test_a_long_ttl_outlasts_an_outage_that_meets_a_write(monkeypatch, is_session_long_enough):
+    idle, turns = 10.0, []
+
+    def work(turn):
+        turns.append(turn)
+        values = turn.state.object("a", "A")
+        if len(turns) == 1:
+            values.set("key", 1)
+            cluster.proxies.flow(up=Flow.HOLD)
+            writing = begin(values.set, "key", 2)
+            # Longer than the client's own session lets a write take.
+            futures.wait([writing], idle / 2 + 1 if is_session_long_enough else HANG)
+            cluster.mend()
+            writing.result(HANG)
+        return len(turns)
+
+    if not is_session_long_enough:
+        monkeypatch.setattr(engine, "SESSION_IDLE_MAX", idle)  # As with a ttl of a day.
+    with run_cluster(1, kind=HiddenCluster) as cluster, cluster.client(session_idle=idle) as client:
+        assert client.standby("s", "m", ttl=NEVER).run(work) == (1 if is_session_long_enough else 2)
+
+
 def test_a_credential_that_is_removed_ends_the_run(secured):
     client = secured.client(credential=secured.add_client("app", "--namespace", "default"))
     with running(client.standby("s", "m", ttl=lasting(1.0))) as (next_turn, run):
@@ -130,6 +157,58 @@ def test_the_next_turn_starts_within_100_ms(three_nodes, tmp_path):
             gaps.append(began - max(one.time for one in masters.lines() if one.token == old.token))
     report("Python standby: from the end of a turn to the next one", summary(gaps))
     assert 0 < min(gaps) <= max(gaps) < bound(0.1)
+
+
+@contextlib.asynccontextmanager
+async def owners(client, count):
+    """Starts masters, each for its own change source, and waits until all of them work."""
+    turns = asyncio.Queue()
+
+    async def work(turn):
+        turns.put_nowait(turn)
+        await turn.wait_stopping()
+
+    async with client:
+        standbys = [client.standby(f"s{nth}", f"m{nth}") for nth in range(count)]
+        runs = [asyncio.ensure_future(standby.run(work)) for standby in standbys]
+        began = [await asyncio.wait_for(turns.get(), HANG) for _ in runs]
+        yield turns
+        assert sum(turn.is_stopping for turn in began) <= 1, "a lease was lost"
+        for standby in standbys:
+            standby.stop()
+        await asyncio.gather(*runs)
+
+
+@pytest.mark.timed
+def test_a_start_costs_at_most_twice_as_much_among_500_masters(cluster, namespace):
+    async def cost(count, nth):
+        client = aio.Client(cluster.endpoints, namespace=f"{namespace}-{count}-{nth}")
+        began = time.process_time()
+        async with owners(client, count):
+            await client.cluster.members()
+            return (time.process_time() - began) / count
+
+    costs = {n: sorted(asyncio.run(cost(n, nth)) for nth in range(3))[1] for n in (50, 500)}
+    for count, seconds in costs.items():
+        report(
+            f"Python, the start of one of {count} masters", f"{seconds * 1000:.2f} ms of CPU time"
+        )
+    assert costs[500] <= 2 * costs[50]
+
+
+@pytest.mark.full
+def test_masters_beyond_the_watches_of_a_connection_still_work(caplog):
+    async def main():
+        client = aio.Client(cluster.endpoints)
+        async with owners(client, 520) as turns:
+            await asyncio.to_thread(wait_until, lambda: "watch" in caplog.text, "one is refused")
+            await client.changesources.set_master(await client.changesources.find_id("s519"), None)
+            await asyncio.wait_for(turns.get(), HANG)
+
+    caplog.set_level(logging.DEBUG, "holdfast")
+    with run_cluster(1) as cluster:
+        asyncio.run(main())
+    assert "1024" in caplog.text.replace(",", "")
 
 
 IDLE = {

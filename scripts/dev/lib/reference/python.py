@@ -17,13 +17,13 @@ from reference.markdown import code, escaped, link, table
 
 INTRODUCTION = """\
 This is the API of the package `holdfast-cluster`.
-`holdfast` itself exports `Client` and the names of `holdfast.errors`.
+`holdfast` itself exports `Client`, `StandbyStatus` and the names of `holdfast.errors`.
 For examples, see the guides to [the client](../guides/python.md), \
 [STM](../guides/transactions.md), \
 [GC3Pie](../guides/stored-objects.md) and [Buildbot](../buildbot/README.md)."""
 CLIENT = (
-    "Client State JsonObject Standby Turn Locks NamedLock HeldLock LeaseHolder HeldClaim "
-    "ChangeSources Masters Removal Watch Follower Cluster"
+    "Client State JsonObject Standby StandbyHandle Turn Locks NamedLock HeldLock LeaseHolder "
+    "HeldClaim ChangeSources Masters Removal Watch Follower Cluster"
 )
 MODULES = {
     "client": CLIENT,
@@ -36,6 +36,7 @@ MODULES = {
     "transfer": "Row MasterRow ChangeSourceRow ObjectRow ValueRow",
     "locks": "Lock LockHolder LockWaiter Requester Slots UNLIMITED",
     "lease": "Loss",
+    "standby": "StandbyStatus",
     "instance": "Instance Origin",
     "changesources": "ChangeSource Waiting Fence LockFence AnyFence",
     "masters": "Master Lease Renewal",
