@@ -102,6 +102,12 @@ async fn a_secured_cluster_with_nodes_of_0_9_0_loses_no_write() -> anyhow::Resul
     loses_no_write("0.9.0").await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "the rolling upgrade covers this release in less time, so scripts/dev/full-size runs it"]
+async fn a_secured_cluster_with_nodes_of_0_10_0_loses_no_write() -> anyhow::Result<()> {
+    loses_no_write("0.10.0").await
+}
+
 /// Mixes this program into a cluster that the release `version` has formed.
 async fn loses_no_write(version: &str) -> anyhow::Result<()> {
     let Some(old) = released(version)? else { return Ok(()) };

@@ -111,6 +111,12 @@ async fn a_directory_of_0_9_0_opens_whole() -> anyhow::Result<()> {
     opens_whole("0.9.0").await
 }
 
+// guarantee: old-data-opens
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_0_10_0_opens_whole() -> anyhow::Result<()> {
+    opens_whole("0.10.0").await
+}
+
 async fn opens_whole(release: &str) -> anyhow::Result<()> {
     let Some(old) = released(release)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;

@@ -147,8 +147,15 @@ fn nodes_of_0_8_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 
 // guarantee: old-data-opens
 #[test]
+#[ignore = "0.10.0 has the same formats and feature level, so scripts/dev/full-size runs it"]
 fn nodes_of_0_9_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
     replaced_with_a_step_back("0.9.0", async |site, old| replace(site, 3, old).await)
+}
+
+// guarantee: old-data-opens
+#[test]
+fn nodes_of_0_10_0_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    replaced_with_a_step_back("0.10.0", async |site, old| replace(site, 3, old).await)
 }
 
 fn replaced_with_a_step_back(

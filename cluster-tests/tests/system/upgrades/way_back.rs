@@ -17,8 +17,14 @@ use crate::support::writers::Writers;
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "0.10.0 has the same formats and feature level, so scripts/dev/full-size runs it"]
 async fn masters_work_through_an_upgrade_from_0_9_0_and_back() -> anyhow::Result<()> {
     there_and_back("0.9.0").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn masters_work_through_an_upgrade_from_0_10_0_and_back() -> anyhow::Result<()> {
+    there_and_back("0.10.0").await
 }
 
 async fn there_and_back(release: &str) -> anyhow::Result<()> {
