@@ -22,12 +22,13 @@ mod table;
 mod withheld;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::{FsWord, fstatfs};
 use serde_json::{Value, json};
 
 pub(crate) use codes::{Code, Exit};
@@ -212,13 +213,17 @@ pub(crate) fn print_styled(text: &str) {
 
 /// Makes the process exit with 0 as soon as the reader of stdout has gone. A command that waits for news would
 /// otherwise keep its pipeline alive until its next line.
+///
+/// Only for unnamed pipes and sockets. A named pipe can get another reader before the next line.
 pub(crate) fn leave_with_reader() {
+    /// The file systems of unnamed pipes and of sockets: `PIPEFS_MAGIC` and `SOCKFS_MAGIC` in statfs(2).
+    const UNNAMED: [FsWord; 2] = [0x5049_5045, 0x534f_434b];
     let stdout = io::stdout();
-    if stdout.is_terminal() {
+    if !fstatfs(&stdout).is_ok_and(|found| UNNAMED.contains(&found.f_type)) {
         return;
     }
     let wait = move || {
-        // Without requested events, only an error or a hang-up ends the wait. A file has neither.
+        // Without requested events, only an error or a hang-up ends the wait.
         let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
         let waited = rustix::io::retry_on_intr(|| poll(&mut polled, None));
         if waited.is_ok() && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP) {

@@ -7,5 +7,5 @@ pub(crate) mod program;
 mod signals;
 mod stat;
 
-pub(crate) use signals::{RestartGuard, StopSignals, noting_interruption};
+pub(crate) use signals::{IgnoredSignals, RestartGuard, StopSignals, noting_interruption};
 pub(crate) use stat::Stat;

@@ -1,8 +1,8 @@
 //! SIGINT and SIGTERM, for commands that clean up before they exit.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -32,20 +32,47 @@ impl StopSignals {
     }
 }
 
-/// Runs the rest of a command. If SIGINT or SIGTERM arrives first, says what `stays`, and ends by that signal.
+/// The signals that this process ignores, as under `nohup` or `trap '' INT`. Read them before installing handlers.
+#[derive(Default)]
+pub(crate) struct IgnoredSignals {
+    mask: u128,
+}
+
+impl IgnoredSignals {
+    pub(crate) fn read() -> io::Result<IgnoredSignals> {
+        let status = fs::read_to_string("/proc/self/status")?;
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+        Ok(IgnoredSignals { mask })
+    }
+
+    pub(crate) fn contains(&self, number: i32) -> bool {
+        self.mask & (1 << (number - 1)) != 0
+    }
+}
+
+/// Runs the rest of a command. If SIGINT or SIGTERM arrives first, says what `stays`, and ends by that signal. An
+/// ignored signal stays ignored.
 pub(crate) async fn noting_interruption<T>(
     output: Output,
     stays: &str,
     rest: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
-    let mut signals = StopSignals::listen()?;
-    let exit = tokio::select! {
+    // These commands also work without /proc.
+    let ignored = IgnoredSignals::read().unwrap_or_default();
+    let listen = |number| {
+        let caught = (!ignored.contains(number)).then(|| signal(SignalKind::from_raw(number)));
+        let caught = caught.transpose().map_err(cannot_listen)?;
+        Outcome::Ok(async move { caught?.recv().await })
+    };
+    let (interrupt, terminate) = (listen(SIGINT)?, listen(SIGTERM)?);
+    let (signal, exit) = tokio::select! {
         done = rest => return done,
-        exit = signals.next() => exit,
+        Some(()) = interrupt => (SIGINT, Exit::Interrupted),
+        Some(()) = terminate => (SIGTERM, Exit::Terminated),
     };
     output.note(&format!("interrupted; {stays}"));
     // A shell aborts a script only if the signal itself has ended the child.
-    let signal = if exit == Exit::Interrupted { SIGINT } else { SIGTERM };
     signal_hook::low_level::emulate_default_handler(signal).map_err(cannot_listen)?;
     std::process::exit(exit.number().into())
 }

@@ -1,7 +1,7 @@
 //! The signals that a holder passes on to its command.
 
+use std::io;
 use std::task::Poll;
-use std::{fs, io};
 
 use rustix::process::Signal;
 use signal_hook::iterator::SignalsInfo;
@@ -10,7 +10,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::ending::{Rules, STOPPING};
 use crate::output::Exit;
-use crate::system::children;
+use crate::system::{IgnoredSignals, children};
 
 /// The signals whose meaning is up to the command. `lock` leaves SIGWINCH alone.
 pub(crate) const FOR_COMMAND: [Signal; 4] =
@@ -47,12 +47,10 @@ impl Signals {
     /// Starts catching the signals. A signal that was already ignored at startup, as under `nohup`, stays ignored in
     /// this process and in the command.
     pub(super) fn catch(rules: Rules) -> io::Result<Signals> {
-        let status = fs::read_to_string("/proc/self/status")?;
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+        let ignored = IgnoredSignals::read()?;
         let all = STOPPING.into_iter().chain([Signal::HUP]).chain(FOR_COMMAND);
         let all = all.filter(|it| *it != Signal::WINCH || rules != Rules::Lock).map(Signal::as_raw);
-        let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
+        let caught = all.filter(|number| !ignored.contains(*number));
         // Handlers run in registration order. Register `arrived` before Tokio's streams, so that a signal is recorded
         // before the waiting task wakes.
         let arrived = SignalsInfo::new(caught.clone())?;
