@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::Client;
@@ -24,6 +24,8 @@ const ISOLATIONS: [Isolation; 4] = [
     Isolation::ReadCommitted,
 ];
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a transaction waits in its client's queue.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
@@ -415,6 +417,8 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
     let cluster = Cluster::shared().await?;
     let client = cluster.client();
+    let waited = read_behind_a_writer(&stm(&client)).await?;
+    ensure!(waited >= QUEUE_WAIT_MAX, "a transaction has passed the queue after {waited:?}");
     let counting = (0..tasks).map(|_| {
         let store = stm(&client);
         async move {
@@ -447,6 +451,30 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
         format!("{transactions} by {tasks} tasks, {runs} runs"),
     );
     cluster.finish().await
+}
+
+/// Returns how long a transaction takes to read a variable while another one stays at the head of its queue.
+async fn read_behind_a_writer(store: &Store) -> anyhow::Result<Duration> {
+    let mut runs = 0;
+    let writer = store.transact(|transaction| {
+        runs += 1;
+        let is_first = runs == 1;
+        async move {
+            transaction.get::<i64>(&key("held")).await?;
+            transaction.put(&key("held"), &0)?;
+            let began = Instant::now();
+            if is_first {
+                // After this conflict, the writer keeps its place for its second run.
+                put(store, "held", 1).await.expect("nobody else writes");
+            } else {
+                let read =
+                    |reader: Transaction| async move { reader.get::<i64>(&key("held")).await };
+                store.transact(read).await.expect("the reader leaves the queue");
+            }
+            Ok::<_, Interrupt>(began.elapsed())
+        }
+    });
+    Ok(writer.await?)
 }
 
 // guarantee: isolated-transactions

@@ -154,6 +154,7 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
 // To detect that its directory is outdated, a starting node asks what its peers last heard from it. The node must wait
 // long enough to connect to a distant peer.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it needs idle processors, so scripts/dev/full-size runs it; CI has its twin in the simulation"]
 async fn a_far_node_learns_that_its_directory_is_outdated() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.
     let options = Options { network: true, secured: true, ..Options::default() };
@@ -171,7 +172,7 @@ async fn a_far_node_learns_that_its_directory_is_outdated() -> anyhow::Result<()
     place(&cluster, Far::All, FARTHEST_MS).await?;
     let ended = cluster.serve_until_end(node, &["--moved"])?;
     ensure!(ended.stderr.contains("error[outdated-directory]"), "{ended:?}");
-    ensure!(!is_timed() || !ended.stderr.contains("serves clients"), "{ended:?}");
+    ensure!(!ended.stderr.contains("serves clients"), "{ended:?}");
     cluster.finish().await
 }
 

@@ -3,10 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{
-    Cluster, Options, Percentiles, bound, is_timed, millis, report, scale, timed,
-};
+use anyhow::{Context as _, bail, ensure};
+use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, millis, report, scale, timed};
 
 use crate::support::slow_syncs::{Part, SlowSyncs};
 
@@ -87,15 +85,24 @@ impl Slow {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lead_moves_although_a_sync_outlasts_the_election_timeout() -> anyhow::Result<()> {
     let slow = Slow::start(millis(500)).await?;
-    let heir = (slow.leader as u64 + 1) % 3 + 1;
     let moved = async {
         slow.write(1).await?;
-        anyhow::Ok(slow.cluster.client().cluster().move_lead(Some(heir)).await)
+        let mut failures = Vec::new();
+        // On busy processors, the default timeouts cause further elections, which can spoil an attempt.
+        for attempt in 1..=timed(1, 6) {
+            let heir = (slow.cluster.leader().await? + 1) % 3;
+            let moved = slow.cluster.client().cluster().move_lead(Some(heir as u64 + 1)).await;
+            let leader = slow.cluster.leader().await?;
+            if moved.is_ok() && leader == heir {
+                return anyhow::Ok(attempt);
+            }
+            failures.push(format!("to n{}: {moved:?}, and n{} leads", heir + 1, leader + 1));
+        }
+        bail!("the lead does not move: {failures:#?}")
     };
-    let (moved, took) = tokio::try_join!(moved, slow.write(scale(20, 6)))?;
-    // On busy processors, the default timeouts cause further elections.
-    ensure!(moved.is_ok() || !is_timed(), "{moved:?}");
-    slow.finish("writes through a hand-over, with syncs of 0.5 s", took, timed(2, 10)).await
+    let (attempts, took) = tokio::try_join!(moved, slow.write(scale(20, 6)))?;
+    let terms_max = timed(2, 10) * attempts;
+    slow.finish("writes through a hand-over, with syncs of 0.5 s", took, terms_max).await
 }
 
 // guarantee: disk-faults-are-contained

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use futures::future::try_join_all;
 use holdfast_client::stm::{Codec, CommitError, Content, Key, Plan};
 use holdfast_client::{Client, Instance, LeaseHolder, Opened};
 use holdfast_cluster_tests::{HANG, bound, noise, timed, wait_for};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::bed::{Bed, OUTSIDER, VOTERS};
 use super::faults::Fault;
@@ -81,8 +81,11 @@ impl Act {
                     LeaseHolder::open(&bed.client, "master", &Instance::random(), ttl).await?;
                 let Opened::Granted(master) = opened else { bail!("the name is in use") };
                 leader.kill();
-                let lost = timeout(timed(ttl, Duration::ZERO), master.lost()).await;
-                ensure!(lost.is_err(), "a master has lost its lease: {lost:?}");
+                let end = master.lost_at();
+                let is_renewed = async || (master.lost_at() > end).then_some(());
+                wait_for("the lease is renewed without the old leader", ttl, is_renewed).await?;
+                sleep(timed(ttl, Duration::ZERO)).await;
+                master.check().context("a master has lost its lease")?;
                 master.close().await?;
             }
             Act::StallDisks => {
