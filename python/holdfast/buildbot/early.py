@@ -14,6 +14,7 @@ this:
 - Buildbot stops from its handler of SIGTERM, which Python runs in the context of the code that it
   interrupts. If that is a poll, the whole stop would run under the poll's claim, and be refused.
 - That handler ends the process only if every service stops without an error. So errors are logged.
+- The REST API can break the web port (:mod:`.adapter.rest`).
 
 The type ``holdfast`` of ``c['mq']`` is registered here, too.
 """
@@ -55,6 +56,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
     ):
         Patches().wrap(kind, hook, functools.partial(wrapper, plugin))
     Patches().wrap(BuildMaster, adapter.master.TERMINATE, _stop_in_a_new_turn)
+    adapter.rest.mend()
     queue = {"class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ", "keys": {"debug"}}
     adapter.messages.add_type(settings.MQ_TYPE, queue)
 

@@ -27,7 +27,7 @@ class Use(enum.Flag):
     """The configurations that need a declaration."""
 
     NEVER = 0
-    """No configuration needs the name, because the installed Buildbot has replaced it."""
+    """No configuration needs the name, because it is optional or Buildbot has replaced it."""
     SEPARATE = enum.auto()
     SHARED = enum.auto()
     STANDBY = enum.auto()

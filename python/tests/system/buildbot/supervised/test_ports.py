@@ -8,6 +8,7 @@ The tests of this file build on each other.
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import signal
 import socket
@@ -16,7 +17,7 @@ import stat
 import pytest
 
 from tests.support.cluster import wait_until
-from tests.support.scale import HANG
+from tests.support.scale import HANG, scale
 
 SERVICE = """
 from buildbot.util.service import BuildbotService
@@ -67,6 +68,15 @@ def test_only_the_configured_addresses_are_open(rig):
     wanted = [f"127.0.0.1:{port}" for port in rig.ports[:3]]
     wait_until(lambda: rig.listening() == wanted, rig.listening)
     assert stat.S_IMODE((rig.directory / "teller").stat().st_mode) == 0o640
+
+
+def test_web_port_outlives_clients_that_leave_after_the_headers(rig):
+    for _ in range(scale(1000, 200)):
+        with socket.create_connection(("127.0.0.1", rig.web), HANG) as client:
+            client.sendall(b"GET /api/v2/builders HTTP/1.1\r\nHost: ci\r\n\r\n")
+            assert client.recv(12) == b"HTTP/1.1 200"
+    for _ in range(20):
+        assert len(json.loads(rig.get("api/v2/builders"))["builders"]) == 2
 
 
 def test_connection_to_a_service_waits_for_the_new_active_master(rig):
