@@ -31,12 +31,16 @@ jobs:
           import json, os, tomllib
           with open(".config/full-size.toml", "rb") as file, open(os.environ["GITHUB_OUTPUT"], "a") as output:
               print("names=" + json.dumps(list(tomllib.load(file)["parts"])), file=output)
-      - name: Build the released programs once for all parts
-        run: scripts/dev/old-binaries --build && tar -cf releases.tar target/releases/*/holdfast
+      - name: Build the server and the released programs once for all parts
+        run: |
+          scripts/dev/old-binaries --build
+          cargo build --locked --profile dist --package holdfast-cli
+          install -D target/dist/holdfast target/server/holdfast
+          tar -cf programs.tar target/server/holdfast target/releases/*/holdfast
       - uses: actions/upload-artifact@v7
         with:
-          name: releases
-          path: releases.tar
+          name: programs
+          path: programs.tar
           retention-days: 3
 
   full-size:
@@ -46,13 +50,15 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.prepare.outputs.parts) }}
     runs-on: ubuntu-24.04
-    # The part `package` compiles the server twice, after the build that all parts share.
+    # The part `package` compiles the server twice more.
     timeout-minutes: 210
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
       volumes:
         - /dev:/dev
+        # The disks of a site's machines are overlays, which cannot lie on the container's own overlay.
+        - scratch:/tmp
     steps:
       - uses: actions/checkout@v5
         with:
@@ -79,9 +85,9 @@ jobs:
           node-version: 20
       - uses: actions/download-artifact@v8
         with:
-          name: releases
-      - run: tar -xf releases.tar && rm releases.tar
-      - run: scripts/dev/full-size "$PART"
+          name: programs
+      - run: tar -xf programs.tar && rm programs.tar
+      - run: HOLDFAST_BINARY=$PWD/target/server/holdfast scripts/dev/full-size "$PART"
         env:
           PART: ${{ matrix.part }}
       - uses: actions/upload-artifact@v7
