@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast._engine import task
-from holdfast._wire import calls, changesources_pb2, moves_pb2
 from holdfast.instance import Instance
 from tests.support.cluster import wait_until
+from tests.support.internals import calls, changesources_pb2, moves_pb2, task
 from tests.support.scale import HANG, NEVER
 
 

@@ -8,11 +8,8 @@ from typing import Any
 
 import pytest
 
-from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2
-from holdfast._facade.flavour import ClientFacade
-from holdfast._lease import lock_request as _lock_request
-from holdfast.stm import Store
 from tests.support.cluster import wait_until
+from tests.support.internals import change
 from tests.support.scale import NEVER, STALL, bound, is_timed
 
 
@@ -24,40 +21,36 @@ def _default_limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
     """
     if request.node.get_closest_marker("default_limits"):
         return
-    for kind, name in ((ClientFacade, "deadline"), (Store, "budget")):
-        defaults = kind.__init__.__kwdefaults__
-        monkeypatch.setitem(defaults, name, bound(defaults[name]))
-    monkeypatch.setattr(hedge, "_EARLY_MIN", bound(hedge._EARLY_MIN))
-    monkeypatch.setattr(_lock_request, "ALLOWANCE", bound(_lock_request.ALLOWANCE))
+    for limit in ("deadline", "budget", "early attempt", "lock allowance"):
+        change(monkeypatch, limit, bound)
 
 
 @pytest.fixture
 def no_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that is merely slow causes no further attempt in the deadline's first quarter."""
-    for name in ("_EARLY_MIN", "ATTEMPT_SECONDS"):
-        monkeypatch.setattr(hedge, name, NEVER)
+    for limit in ("early attempt", "next attempt"):
+        change(monkeypatch, limit, NEVER)
 
 
 @pytest.fixture
 def no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients keep a connection however long it is silent."""
-    monkeypatch.setattr(http2, "PROBE_TIMEOUT_SECONDS", NEVER)
+    change(monkeypatch, "probe timeout", NEVER)
 
 
 @pytest.fixture
 def slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients wait for a slow node to connect and to report which cluster it belongs to."""
-    monkeypatch.setattr(endpoint, "CONNECT_SECONDS", bound(endpoint.CONNECT_SECONDS))
-    for name in ("_WAIT_MIN", "_WAIT_MAX"):
-        monkeypatch.setattr(cluster_id, name, bound(getattr(cluster_id, name)))
+    for limit in ("connect", "shortest wait for an id", "longest wait for an id"):
+        change(monkeypatch, limit, bound)
 
 
 @pytest.fixture
 def early_last_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """Gives the refusal of a call's last attempt half the deadline to arrive, not 100 ms."""
     if not is_timed():
-        monkeypatch.setattr(attempts, "_CLOSING_SHARE", 0.5)
-        monkeypatch.setattr(attempts, "_CLOSING_MAX", STALL)
+        change(monkeypatch, "share of the last attempt", 0.5)
+        change(monkeypatch, "longest last attempt", STALL)
 
 
 @contextlib.contextmanager

@@ -19,11 +19,8 @@ from h2.events import Event, SettingsAcknowledged, StreamEnded
 from hpack import Encoder
 from hyperframe.frame import DataFrame, Frame, HeadersFrame
 
-from holdfast._engine import loop
-from holdfast._engine.credential import Credential
-from holdfast._engine.http2 import Connection
-from holdfast._engine.tls import Tls
 from tests.support.cluster import wait_until
+from tests.support.internals import Connection, Credential, Tls, loop
 from tests.support.scale import HANG
 from tests.support.tls import CA, TOKEN, server_context
 

@@ -36,8 +36,8 @@ def main(arguments: list[str]) -> int:
             chart.draw(Path(table))
         case ["guarantees"]:
             guarantees.write_page(Parts())
-        case ["previous-release", language]:
-            problems += previous.run(language)
+        case ["previous-release", kind]:
+            problems += previous.run(kind)
         case ["verify"]:
             problems += source.undeclared_modules()
             problems += [*Parts().problems(), *guarantees.problems(Parts())]

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast._engine import http2
 from tests.support.cluster import QUICK_ELECTIONS, run_cluster
 from tests.support.hidden import HiddenCluster
+from tests.support.internals import change
 from tests.support.peer import Pair, connected
 from tests.support.scale import scale
 from tests.support.secured import SecuredCluster
@@ -40,7 +40,7 @@ def object_id(client) -> int:
 @pytest.fixture
 def pair(is_secured: bool, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
     """A connection whose peer is the test. Probes are off, so nothing unexpected arrives."""
-    monkeypatch.setattr(http2, "PROBE_SECONDS", 3600.0)
+    change(monkeypatch, "probe interval", 3600.0)
     pair = connected(is_secured=is_secured)
     yield pair
     pair.close()

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import re
+import sys
+
 import pytest
+
+from tests.support.checkout import ROOT
 
 OLD_TESTS = """
 import pytest
@@ -28,15 +34,31 @@ def test_long(): pass
 """
 RULES = """
 rust = []
+transcripts = ["transcripts::"]
 python = ["tests/test_a.py::test_one", "tests/test_a.py::test_two"]
 [left-out]
 "tests/test_a.py::test_repository" = "judges the repository"
-[differences]
+[differences.transcripts]
+[differences.python]
 """
 TEST_PYTHON = r"""#!/bin/sh
 echo "ran $* with $(cat docs/guide.md) and $(cat python/holdfast/client.py), CI=$CI"
 printf '{"test": "python %s", "outcome": "%s"}\n' "$1" passed "$2[a]" "$TWO" >"$HOLDFAST_RESULTS"
 exit "${CODE:-0}"
+"""
+TRANSCRIPT = """# A comment.
+$ holdfast get  # exit 1
+! error[not-found]: it is absent
+$ holdfast list \\
+>   -o jsonl; echo exit $?
+| {"items": [{"key": "a", "size": 1}], "schema": "holdfast.list/v1"}
+|   "purged": false,
+| exit 0
+! { "code": "slow", "what": "it is slow", "schema": "holdfast.error/v1" }
+"""
+CARGO = """#!/bin/sh
+[ -z "$NOW" ] || [ -z "$UPDATE_GOLDENFILES" ] || printf %s "$NOW" >cluster-tests/tests/a.txt
+printf 'test transcripts::a ... ok\\ntest result: ok. 1 passed\\n'
 """
 TWO = "tests/test_a.py::test_two"
 
@@ -47,13 +69,19 @@ def source(checkout):
     checkout.write(
         {
             ".gitignore": "/target\n/run\n",
+            "cluster-tests/tests/a.txt": TRANSCRIPT,
             "docs/guide.md": "the old guide",
             "docs/reference/python.md": "## holdfast.stm\n",
+            "python/holdfast/_moved.py": "",
             "python/holdfast/client.py": "the old package",
+            "python/holdfast/public.py": "",
+            "python/tests/support/internals.py": "the old names",
             "python/tests/test_a.py": OLD_TESTS,
         }
     )
-    checkout.commit("docs python")
+    checkout.commit("cluster-tests docs python")
+    for name in ("_moved.py", "public.py"):
+        (checkout.root / "python/holdfast" / name).unlink()
     checkout.write(
         {
             ".config/previous-release.toml": RULES,
@@ -61,13 +89,19 @@ def source(checkout):
             "Cargo.toml": '[workspace.package]\nversion = "0.10.0"\n',
             "docs/guide.md": "the new guide",
             "docs/operating/upgrading.md": "Two is now three.",
+            "python/holdfast/__init__.py": "",
+            "python/holdfast/_layer/moved.py": "",
+            "python/holdfast/_layer/public.py": "",
             "python/holdfast/client.py": "the new package",
+            "python/tests/support/internals.py": "the new names",
             "python/tests/test_new.py": "def test_new(): pass",
             "scripts/dev/test-python": TEST_PYTHON,
+            "target/bin/cargo": CARGO,
             "target/debug/holdfast": "",
         }
     )
-    (checkout.root / "scripts/dev/test-python").chmod(0o755)
+    for name in ("scripts/dev/test-python", "target/bin/cargo"):
+        (checkout.root / name).chmod(0o755)
     return checkout
 
 
@@ -110,3 +144,62 @@ def test_entry_that_matches_nothing_fails_the_run(source):
     source.write({".config/previous-release.toml": RULES.replace("::test_two", "::test_three")})
     said = source.checks("previous-release", "python", TWO="passed", code=1)
     assert "nothing matches 'tests/test_a.py::test_three'" in said
+
+
+def test_private_modules_may_move_and_public_ones_may_not(source):
+    run(source, "passed")
+    copy = "target/previous-release/python/python"
+    check = "from holdfast import _moved; from holdfast._layer import moved; assert moved is _moved"
+    source.run(sys.executable, "-c", check, PYTHONPATH=copy)
+    assert not (source.root / copy / "holdfast/public.py").exists()
+    assert source.read(f"{copy}/tests/support/internals.py") == "the new names"
+
+
+def test_only_one_shared_file_imports_private_names():
+    tests = ROOT / "python/tests"
+    private = re.compile(
+        r"^\s*(from|import) holdfast(\.\S+)?(\.| import (.*, )?)_[a-z]", re.MULTILINE
+    )
+    shared = [*tests.glob("support/**/*.py"), *tests.rglob("conftest.py")]
+    assert [one.name for one in shared if private.search(one.read_text())] == ["internals.py"]
+
+
+def transcribed(source, now, **more):
+    path = f"{source.root}/target/bin:{os.environ['PATH']}"
+    return source.checks("previous-release", "transcripts", NOW=now, PATH=path, **more)
+
+
+def test_transcript_may_change_its_wording_and_gain_fields(source):
+    now = TRANSCRIPT.replace("it is", "they are").replace('"size"', '"new": 1, "size"')
+    assert "0.9.0, transcripts: 3 passed" in transcribed(source, now + "! a note\n")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "line"),
+    [
+        ("# exit 1", "# exit 2", 2),
+        ("  # exit 1", "", 2),
+        ("not-found", "absent", 2),
+        ("exit $?", "exit $?  # exit 1", 4),
+        ("exit 0", "exit 5", 4),
+        ('"size"', '"bytes"', 4),
+        ('"size": 1', '"size": true', 4),
+        ("1}]", "1}, {}]", 4),
+        ("false", "true", 4),
+        ('"what"', '"text"', 4),
+    ],
+)
+def test_changed_fact_of_a_transcript_fails_the_run(source, old, new, line):
+    said = transcribed(source, TRANSCRIPT.replace(old, new), code=1)
+    assert re.findall("^failed: (.*)", said, re.MULTILINE) == [f"a.txt:{line}:"]
+
+
+def test_transcript_that_was_not_recorded_fails_the_run(source):
+    assert "failed: a.txt\n" in transcribed(source, "", code=1)
+
+
+def test_listed_command_of_a_transcript_must_differ(source):
+    listed = RULES.replace("transcripts]", 'transcripts]\n"a.txt:2:" = "Two is now three"')
+    source.write({".config/previous-release.toml": listed})
+    transcribed(source, TRANSCRIPT.replace("# exit 1", "# exit 2"))
+    assert "no longer occurs" in transcribed(source, TRANSCRIPT, code=1)

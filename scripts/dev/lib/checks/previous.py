@@ -1,4 +1,4 @@
-"""Runs the previous release's guides, examples and tests against this checkout.
+"""Runs the previous release's guides, examples, transcripts and tests against this checkout.
 
 They run in a copy of the checkout in which the old files replace the new ones. So the old tests
 find the old guides and the new clients at their usual paths.
@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from checks import public, runs, rust
+from checks import public, runs, rust, transcripts
 
 FILE = Path(".config/previous-release.toml")
 UPGRADING = Path("docs/operating/upgrading.md")
@@ -24,6 +24,10 @@ _OLD_PATHS = {
     "python": ["docs", "examples", "python/examples", "python/tests"],
     "rust": ["README.md", "client/examples", "cluster-tests", "docs", "examples"],
 }
+_INTERNALS = Path("python/tests/support/internals.py")
+"""The old fixtures reach private names through today's version of this file."""
+_ALIAS = "import importlib, sys\nsys.modules[__name__] = importlib.import_module({!r})\n"
+_TRANSCRIPTS = Path("cluster-tests/tests")
 _CARGO_SELECTION = (
     "--package holdfast-client --examples "
     "--package holdfast-cluster-tests --test cluster --features holdfast-cluster-tests/system"
@@ -32,36 +36,39 @@ _OUTER_RUN = ["HOLDFAST_FIGURES", "HOLDFAST_PLAN", "HOLDFAST_SCALE", "PYTEST_ADD
 """These variables are about this checkout's tests. The old ones run untimed, with small counts."""
 
 
-def run(language: str) -> list[str]:
-    """Runs the old programs of one language, and returns a message for each problem."""
+def run(kind: str) -> list[str]:
+    """Runs the old ``python``, ``rust`` or ``transcripts``. Returns a message for each problem."""
     rules = tomllib.loads(FILE.read_text("utf-8"))
     version, commit = release()
     target = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
     server = Path(os.environ.get("HOLDFAST_BINARY") or target / "debug/holdfast").resolve()
     if not server.is_file():
         return [f"there is no server at {server}; build it, or set HOLDFAST_BINARY"]
+    language = "python" if kind == "python" else "rust"
     copy = target / "previous-release" / language
     _make_copy(copy, commit, _OLD_PATHS[language])
+    if kind == "python":
+        _keep_private_names(copy, commit)
     _set_environment(copy, server)
+    wanted, problems, commands = rules[kind], list[str](), dict[str, str]()
     with contextlib.chdir(copy):
-        if language == "python":
-            wanted, problems = select(
-                dict(public.tests(Path())), rules["python"], rules["left-out"]
-            )
+        if kind == "python":
+            wanted, problems = select(dict(public.tests(Path())), wanted, rules["left-out"])
             code = subprocess.call(["scripts/dev/test-python", *wanted])
+        elif kind == "rust":
+            code = _cargo_test(wanted)
         else:
-            wanted, problems = rules["rust"], []
-            code = rust.cargo_test([*_CARGO_SELECTION.split(), "--", *wanted])
-    outcomes = _outcomes()
+            old = transcripts.read(_TRANSCRIPTS)
+            os.environ["UPDATE_GOLDENFILES"] = "1"
+            code = _cargo_test(wanted)
+            commands.update(transcripts.outcomes(_TRANSCRIPTS, old))
+    tests = _outcomes()
+    outcomes = tests | commands
     counts = Counter(outcomes.values())
-    print(f"{version}, {language}:", ", ".join(f"{n} {what}" for what, n in counts.items()))
-    if code and not counts["failed"]:
+    print(f"{version}, {kind}:", ", ".join(f"{n} {what}" for what, n in counts.items()))
+    if code and "failed" not in tests.values():
         problems.append(f"the tests of {version} ended with exit code {code}")
-    differences = {
-        test: reason
-        for test, reason in rules["differences"].items()
-        if test.startswith("tests/") == (language == "python")
-    }
+    differences = rules["differences"][kind]
     return [*problems, *judge(wanted, outcomes, differences, UPGRADING.read_text("utf-8"))]
 
 
@@ -116,12 +123,18 @@ def judge(
             yield f"{FILE}: {UPGRADING} does not say {reason!r}"
 
 
+def _cargo_test(names: list[str]) -> int:
+    return rust.cargo_test([*_CARGO_SELECTION.split(), "--", *names])
+
+
 def _make_copy(copy: Path, commit: str, old_paths: list[str]) -> None:
     """Keeps the copy's own ``target``, with the environments and the build of the last run."""
     if subprocess.call(["git", "cat-file", "-e", f"{commit}^{{commit}}"]):
         raise SystemExit(f"the commit {commit} is not in the git history; use a full clone")
     (copy / "target").mkdir(parents=True, exist_ok=True)
     subprocess.check_call(["rm", "-rf", *(x for x in copy.iterdir() if x.name != "target")])
+    if not (releases := copy / "target/releases").is_symlink():
+        releases.symlink_to(copy.parents[1] / "releases")
     excluded = [f":!{path}" for path in old_paths]
     for name in _git("ls-files", "--cached", "--others", "--exclude-standard", "--", *excluded):
         if os.path.lexists(name):
@@ -131,6 +144,23 @@ def _make_copy(copy: Path, commit: str, old_paths: list[str]) -> None:
     archive = subprocess.check_output(["git", "archive", commit, *present])
     # New times, or cargo could mistake one release's tests for the other's.
     subprocess.run(["tar", "-xm", "-C", copy], input=archive, check=True)
+
+
+def _keep_private_names(copy: Path, commit: str) -> None:
+    """Lets the old tests import each private module that has moved, and has kept its file name."""
+    if _INTERNALS.exists():
+        shutil.copy(_INTERNALS, copy / _INTERNALS)
+    root = copy / "python"
+    listed = _git("ls-tree", "-r", "--name-only", f"{commit}:python", "holdfast")
+    old = {Path(name) for name in listed if name.endswith(".py")}
+    new = {file.relative_to(root) for file in root.glob("holdfast/**/*.py")}
+    for gone in sorted(old - new):
+        moved = [one for one in new - old if one.name.lstrip("_") == gone.name.lstrip("_")]
+        if len(moved) == 1 and "/_" in str(gone.with_suffix("")) and gone.stem != "__init__":
+            module = ".".join(moved[0].with_suffix("").parts)
+            print(f"{gone} stands for {module}")
+            (root / gone).parent.mkdir(parents=True, exist_ok=True)
+            (root / gone).write_text(_ALIAS.format(module), "utf-8")
 
 
 def _git(command: str, *arguments: str) -> list[str]:
