@@ -28,6 +28,7 @@ from holdfast import (
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._facade import json_object as _json_object
+from holdfast._facade import waking
 from holdfast._facade.entering import Opening, enterable
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
@@ -96,14 +97,14 @@ def awaitable(
 
 
 def _started(operation: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
-    return asyncio.wrap_future(task.start(operation))
+    return waking.wrap(task.start(operation))
 
 
 async def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> T:
     """Awaits an operation, and undoes its result if the wait is cancelled."""
     future = task.start(operation, undo)
     try:
-        return await asyncio.wrap_future(future)
+        return await waking.wrap(future)
     except BaseException:
         task.abandon(future, undo)
         raise
@@ -137,7 +138,7 @@ class _UnderWay:
         self._future = future
 
     def __await__(self) -> Generator[Any, None, None]:
-        return asyncio.wrap_future(self._future).__await__()
+        return waking.wrap(self._future).__await__()
 
 
 def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, Any, bytes]]:
@@ -379,14 +380,14 @@ class LeaseHolder(LeaseFacade):
             yield held.fence
             is_failing = False
         finally:
-            await asyncio.wrap_future(self._owning.disown(held, is_failing=is_failing))
+            await waking.wrap(self._owning.disown(held, is_failing=is_failing))
 
     async def __aenter__(self) -> LeaseHolder:
         self._blocks.enter()
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await asyncio.wrap_future(self._blocks.leave(is_failing=kind is not None))
+        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
 
 
 class HeldClaim(ClaimFacade):
@@ -408,7 +409,7 @@ class HeldClaim(ClaimFacade):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await asyncio.wrap_future(self._blocks.leave(is_failing=kind is not None))
+        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
 
 
 class HeldLock(LockFacade):
@@ -430,7 +431,7 @@ class HeldLock(LockFacade):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await asyncio.wrap_future(self._blocks.leave(is_failing=kind is not None))
+        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
 
 
 class NamedLock(NamedLockFacade):
@@ -543,7 +544,7 @@ class Standby(Facade[_standby.Standby]):
             try:
                 return await _take_turns(run, work)
             finally:
-                await asyncio.wrap_future(run.leave())
+                await waking.wrap(run.leave())
 
     def start(self, work: Callable[[Turn], Awaitable[object]]) -> StandbyHandle:
         """See ``holdfast.client.Standby.start``.
@@ -733,7 +734,7 @@ class Client(ClientFacade):
         Raises:
             Unavailable: no node answered; the locks, leases and session then expire.
         """
-        await asyncio.wrap_future(self._close())
+        await waking.wrap(self._close())
 
     async def __aenter__(self) -> Client:
         return self
@@ -741,4 +742,4 @@ class Client(ClientFacade):
     async def __aexit__(self, *_: object) -> None:
         # If no node answers, the session expires.
         with contextlib.suppress(Unavailable):
-            await asyncio.wrap_future(self._close(CLOSE_SECONDS))
+            await waking.wrap(self._close(CLOSE_SECONDS))

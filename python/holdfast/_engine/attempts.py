@@ -27,7 +27,6 @@ from __future__ import annotations
 import enum
 import logging
 import math
-from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
@@ -39,7 +38,7 @@ from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
 from holdfast._engine.hedge import Hedge, Kind
 from holdfast._engine.pool import ForeignClusterError
-from holdfast._engine.task import Mailbox, wait
+from holdfast._engine.task import Mailbox
 from holdfast.errors import (
     AccessDenied,
     Attempt,
@@ -52,6 +51,7 @@ from holdfast.errors import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from concurrent.futures import Future
 
     from holdfast._engine.pool import Pool
@@ -75,6 +75,7 @@ _CLOSING_MAX = 0.1
 _STRAY = "answered, but another copy of the write may still be on its way"
 
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 class Run(enum.Enum):
@@ -90,7 +91,7 @@ class Run(enum.Enum):
     all new attempts are marked as resent and *definitely not applied* is never reported."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class Plan(Generic[R]):
     """How a call is sent."""
 
@@ -135,17 +136,20 @@ async def run_at(pool: Pool, plan: Plan[R], endpoint: Endpoint, deadline: Deadli
     return await _Attempts(pool, plan, deadline, Run.ONLY).run_at(endpoint)
 
 
-@dataclass(frozen=True)
 class _Flight(Generic[R]):
-    """A finished attempt."""
+    """One attempt. It lands with a response, an answer or a bug."""
 
-    endpoint: Endpoint
-    was_sent: bool
-    """Whether it was handed to a connection."""
-    was_resent: bool
-    response: R | None
-    answer: Answer | None
-    bug: Exception | None = None
+    awaited: Future[Any] | None = None
+    """The connection, and then the result of ``Plan.send``."""
+    link: Link | None = None
+    """The connection that it was handed to; None if it was not sent."""
+    was_resent = False
+    response: R | None = None
+    answer: Answer | None = None
+    bug: BaseException | None = None
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint
 
 
 class _Attempts(Generic[R]):
@@ -174,8 +178,8 @@ class _Attempts(Generic[R]):
         self._hedge = Hedge(
             pool.latencies, plan.kind, plan.size, deadline, is_allowed=nth != Run.FIRST
         )
-        self._landed: Mailbox[_Flight[R]] = Mailbox()
-        self._flights: dict[str, Future[None]] = {}
+        self._landed: Mailbox[_Flight[R]] = Mailbox(pool.loop)
+        self._flights: dict[str, _Flight[R]] = {}
         self._asking: list[Future[None]] = []
 
     async def run(self) -> R:
@@ -212,9 +216,7 @@ class _Attempts(Generic[R]):
                     self._round.begin_again()
                     self._ask_for_other_nodes()
         finally:
-            # Tell the nodes that the remaining attempts are abandoned.
-            for flying in (*self._flights.values(), *self._asking):
-                flying.cancel()
+            self._abandon()
 
     async def run_at(self, endpoint: Endpoint) -> R:
         # No later attempt could use the answer of a slow lookup.
@@ -232,8 +234,15 @@ class _Attempts(Generic[R]):
                 self._progress.raise_if_denied()
             raise self._progress.give_up()
         finally:
-            for flying in self._flights.values():
-                flying.cancel()
+            self._abandon()
+
+    def _abandon(self) -> None:
+        """Tells the nodes that the remaining attempts are abandoned."""
+        for flight in self._flights.values():
+            if flight.awaited is not None:
+                flight.awaited.cancel()
+        for asking in self._asking:
+            asking.cancel()
 
     def _send_copies(self) -> _Pause | None:
         """Sends as many attempts as allowed. Returns a pause if no endpoint is left to try."""
@@ -267,9 +276,6 @@ class _Attempts(Generic[R]):
         said = flight.answer
         return said.header.term if said and said.header and said.fate == Fate.REFUSED else None
 
-    def _launch(self, endpoint: Endpoint) -> None:
-        self._flights[endpoint.address] = task.start(self._transmit(endpoint))
-
     def _time_to_wait(self, pause: _Pause | None) -> float:
         seconds = min(self._deadline.remaining(), TICK)
         if self._hedge.may_add:
@@ -278,33 +284,69 @@ class _Attempts(Generic[R]):
             seconds = min(seconds, pause.remaining(), self._reach_remaining())
         return seconds
 
-    async def _transmit(self, endpoint: Endpoint) -> None:
-        was_sent = was_resent = False
-        response: R | None = None
-        said: Answer | None = None
-        bug: Exception | None = None
+    # The steps of one attempt. Unless it is abandoned, they put its flight into `_landed` once.
+
+    def _launch(self, endpoint: Endpoint) -> None:
+        flight: _Flight[R] = _Flight(endpoint)
+        self._flights[endpoint.address] = flight
+        link = endpoint.link
+        if link is not None:
+            self._send(flight, link)
+        else:
+            self._then(flight, task.start(endpoint.connect()), self._send)
+
+    def _send(self, flight: _Flight[R], link: Link) -> None:
+        seconds = self._carried_out_by.remaining()
+        if seconds == 0.0:
+            self._fail(flight, ConnectError("connected too late to send"))
+            return
+        flight.link, flight.was_resent = link, self._progress.sent > 0
+        self._progress.sent += 1
         try:
-            link = endpoint.link or await endpoint.connect()
-            if self._carried_out_by.has_passed():
-                raise ConnectError("connected too late to send")
-            was_sent, was_resent = True, self._progress.sent > 0
-            self._progress.sent += 1
-            sending = self._plan.send(link, was_resent, self._carried_out_by.remaining())
-            self._hedge.note_queued(endpoint, link.connection.outgoing)
-            response = self._plan.read(await wait(sending))
-        except ConnectError as error:
-            said = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
-        except rpc.Status as status:
-            link.note_failure(status)
-            said, bug = answer.read(status), status.bug
-        except CancelledError:
-            raise
-        except DecodeError as error:
-            log.exception("a copy of %s failed", self._plan.name)
-            said = Answer(Fate.UNKNOWN, repr(error))
+            sending = self._plan.send(link, flight.was_resent, seconds)
+            self._hedge.note_queued(flight.endpoint, link.connection.outgoing)
         except Exception as error:
-            bug = error
-        self._landed.put(_Flight(endpoint, was_sent, was_resent, response, said, bug))
+            self._fail(flight, error)
+        else:
+            self._then(flight, sending, self._receive)
+
+    def _receive(self, flight: _Flight[R], result: object) -> None:
+        try:
+            flight.response = self._plan.read(result)
+        except Exception as error:
+            self._fail(flight, error)
+        else:
+            self._landed.put(flight)
+
+    def _then(
+        self, flight: _Flight[R], future: Future[T], step: Callable[[_Flight[R], T], None]
+    ) -> None:
+        """Takes the next step with the result of a future."""
+
+        def go_on(done: Future[T]) -> None:
+            if done.cancelled():
+                return
+            error = done.exception()
+            if error is None:
+                step(flight, done.result())
+            else:
+                self._fail(flight, error)
+
+        flight.awaited = future
+        future.add_done_callback(go_on)
+
+    def _fail(self, flight: _Flight[R], error: BaseException) -> None:
+        if isinstance(error, ConnectError):
+            flight.answer = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
+        elif isinstance(error, rpc.Status) and flight.link is not None:
+            flight.link.note_failure(error)
+            flight.answer, flight.bug = answer.read(error), error.bug
+        elif isinstance(error, DecodeError):
+            log.error("a copy of %s failed", self._plan.name, exc_info=error)
+            flight.answer = Answer(Fate.UNKNOWN, repr(error))
+        else:
+            flight.bug = error
+        self._landed.put(flight)
 
 
 class _Progress(Generic[R]):
@@ -357,7 +399,7 @@ class _Progress(Generic[R]):
             assert flight.response is not None
             said = self._take_response(flight, flight.response)
             if said is None:
-                if self._kind != Kind.WRITE or flight.was_resent:
+                if self._kind != Kind.WRITE or flight.was_resent or self._undecided == 1:
                     return flight.response
                 # Keep the answer, but count the attempt as lost from now on.
                 self._lost += 1
@@ -374,7 +416,7 @@ class _Progress(Generic[R]):
 
     def _take_response(self, flight: _Flight[R], response: R) -> Answer | None:
         try:
-            header = Header.of(self._plan.header(response))
+            header = self._plan.header(response)
             self._pool.observe(flight.endpoint, header, has_answered=True)
         except ForeignClusterError as error:
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)
@@ -388,7 +430,7 @@ class _Progress(Generic[R]):
     def _take_answer(self, flight: _Flight[R], said: Answer) -> None:
         self._header = said.header or self._header
         if said.fate == Fate.NOT_SENT:
-            self._definite += flight.was_sent
+            self._definite += flight.link is not None
             flight.endpoint.mark_bad()
         elif said.fate == Fate.ELSEWHERE:
             self._definite += 1
@@ -444,7 +486,7 @@ class _Progress(Generic[R]):
         if reach == Reach.FORGOTTEN and not is_in_the_air:
             raise self._unknown()
 
-    def note_silent(self, addresses: dict[str, Future[None]]) -> None:
+    def note_silent(self, addresses: Iterable[str]) -> None:
         """Records that the endpoints with an attempt in flight have not answered."""
         for address in addresses:
             self.note(address, None, answer.SILENCE)

@@ -25,11 +25,14 @@ class Deadline:
 
     def at_most(self, seconds: float) -> Deadline:
         """The earlier of this deadline and ``seconds`` from now."""
-        return Deadline(min(self.remaining(), seconds))
+        return Deadline(seconds) if seconds < self.remaining() else self
 
     def remaining(self) -> float:
         """Seconds left; zero once the deadline has passed on either clock."""
-        return max(0.0, min(self._timer - clock.monotonic(), self._boot - boottime.now()))
+        by_timer, by_boot = self._timer - clock.monotonic(), self._boot - boottime.now()
+        # Every call asks several times, and `min` and `max` cost more than the clocks.
+        left = by_boot if by_boot < by_timer else by_timer
+        return left if left > 0.0 else 0.0
 
     def has_passed(self) -> bool:
         """Whether the deadline has passed."""

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Req, Res
 from holdfast._engine import arguments, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
+from holdfast._engine.promise import FullPromise
 from holdfast._engine.runtime import Runtime
 from holdfast._engine.stream import Exchange, Stream
 from holdfast._wire import calls
@@ -36,6 +37,8 @@ __all__ = ["Engine", "Exchange", "Pending", "Stream"]
 
 SESSION_IDLE_MAX = 86_400.0
 """Longest idle time that the cluster grants a session, in seconds."""
+
+T = TypeVar("T")
 
 
 class Engine:
@@ -108,7 +111,7 @@ class Engine:
         """
         reach_by = None if reach_within is None else Deadline(reach_within)
         until = self.until(deadline)
-        return task.hand_over(partial(self.runtime.read, call, request, until, cluster, reach_by))
+        return _hand_over(partial(self.runtime.read, call, request, until, cluster, reach_by))
 
     def write(
         self,
@@ -134,9 +137,7 @@ class Engine:
             OtherCluster: the engine uses a cluster other than ``cluster``.
             Refused: the cluster refused it; ``SessionExpired`` if its session was gone.
         """
-        return task.hand_over(
-            partial(self.runtime.write, call, request, self.until(deadline), cluster)
-        )
+        return _hand_over(partial(self.runtime.write, call, request, self.until(deadline), cluster))
 
     def begin(
         self,
@@ -152,9 +153,7 @@ class Engine:
             NotApplied: there is no session by the deadline, or too many writes are undecided.
             OtherCluster: the engine uses a cluster other than ``cluster``.
         """
-        return task.hand_over(
-            partial(self.runtime.begin, call, request, self.until(deadline), cluster)
-        )
+        return _hand_over(partial(self.runtime.begin, call, request, self.until(deadline), cluster))
 
     def stream(
         self,
@@ -174,7 +173,7 @@ class Engine:
             OtherCluster: the engine uses a cluster other than ``cluster``.
             Refused: the cluster refused it.
         """
-        return task.hand_over(
+        return _hand_over(
             partial(self.runtime.stream, call, request, self.until(deadline), cluster)
         )
 
@@ -192,7 +191,7 @@ class Engine:
             Unavailable: there is no connection to any node.
             OtherCluster: the engine uses a cluster other than ``cluster``.
         """
-        return task.hand_over(
+        return _hand_over(
             partial(self.runtime.exchange, call, self.until(deadline), avoid, cluster)
         )
 
@@ -205,9 +204,7 @@ class Engine:
             Unavailable: it did not answer.
             Refused: it refused.
         """
-        return task.hand_over(
-            partial(self.runtime.ask, address, call, request, self.until(deadline))
-        )
+        return _hand_over(partial(self.runtime.ask, address, call, request, self.until(deadline)))
 
     def at_close(self, end: End, namespace: str | None = None) -> Callable[[], None]:
         """Runs a coroutine function when the engine closes or the process exits; see ``ending``.
@@ -225,7 +222,7 @@ class Engine:
         Raises:
             Unavailable: no node answered in time; the session then expires by itself.
         """
-        return task.hand_over(partial(self._close, self.until(deadline), namespace))
+        return _hand_over(partial(self._close, self.until(deadline), namespace))
 
     def with_own_session(self, idle: float | None = None) -> Engine:
         """Returns an engine with the same connections and a separate session."""
@@ -287,6 +284,10 @@ class Engine:
         finally:
             if self._connected_as is None:
                 runtime.pool.close()
+
+
+def _hand_over(operation: task.Make[T]) -> Future[T]:
+    return task.hand_over(operation, None, FullPromise())
 
 
 async def _end_session(runtime: Runtime, deadline: Deadline) -> None:

@@ -127,6 +127,8 @@ class Hedge:
             self._latencies.note(self._kind, clock.monotonic() - self._left(endpoint), term)
         began = self._in_flight.pop(endpoint)
         self._requests.pop(endpoint, None)
+        if not self._in_flight:
+            return
         if any(began < at < self._busy_until(other) for other, at in self._in_flight.items()):
             # A newer attempt has taken over, so this one needs no replacement.
             self.attempts = len(self._in_flight)

@@ -52,8 +52,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("holdfast")
 
-_RECEIVE_BYTES = 256 << 10
-"""How much is read from the socket at a time, in bytes."""
 _TRANSFER_BYTES_MIN = 1024
 """Smallest write that moves a transfer: more than a probe, less than a full packet."""
 
@@ -461,7 +459,7 @@ class Connection:
 
     def _receive(self) -> None:
         try:
-            data = self._sock.recv(_RECEIVE_BYTES)
+            data = self._loop.receive(self._sock)
         except BlockingIOError:
             return
         except OSError as error:

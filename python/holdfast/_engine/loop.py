@@ -27,6 +27,7 @@ import threading
 import time
 import weakref
 from collections import deque
+from functools import partial
 from typing import Callable, TypeVar
 
 from holdfast._engine import clock, fork, green
@@ -36,6 +37,8 @@ log = logging.getLogger("holdfast")
 Callback = Callable[[], None]
 T = TypeVar("T")
 
+_RECEIVE_BYTES = 256 << 10
+"""How much is read from a socket at a time, in bytes."""
 _SWEEP_MIN = 512
 """Minimum number of cancelled timers before they are swept."""
 _TIMER_MAX = 1e12
@@ -97,6 +100,7 @@ class Loop:
             self._waker.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._selector.register(self._woken_by, selectors.EVENT_READ, self._drain)
         self._sockets: set[socket.socket] = {self._woken_by, self._waker}
+        self._buffer = memoryview(bytearray(_RECEIVE_BYTES))
         self._soon: deque[Callback] = deque()
         self._timers: list[tuple[float, int, Timer]] = []
         self._watched: dict[int, _Freed] = {}
@@ -104,6 +108,9 @@ class Loop:
         self._cancelled = 0
         # True between rounds. Set before the last check of `_soon`, so that no callback is missed.
         self._is_asleep = True
+        # The number of the current round, and of the last one for which a wake-up was sent.
+        self._rounds = 0
+        self._woken_for = -1
         self._is_started = False
         self._pid = os.getpid()
         # The loop's thread. One entry at most: if two threads start, one exits at once.
@@ -119,10 +126,13 @@ class Loop:
             start_thread(self._run, "holdfast")
             self._is_started = True
         self._soon.append(callback)
-        if self._is_asleep:
-            # If the buffer is full, a wake-up is already pending.
-            with contextlib.suppress(BlockingIOError):
+        if self._is_asleep and self._woken_for != (nth := self._rounds):
+            try:  # noqa: SIM105 - `suppress` costs three calls
                 self._waker.send(b"\0")
+            except BlockingIOError:
+                pass  # The buffer is full, so a wake-up is already pending.
+            # Only now, so that an interruption can cause a second wake-up but not lose one.
+            self._woken_for = nth
 
     def call_later(self, seconds: float, callback: Callback) -> Timer:
         """Runs the callback on the loop's thread after ``seconds``, by CLOCK_MONOTONIC.
@@ -130,21 +140,17 @@ class Loop:
         Raises:
             ValueError: the time is NaN.
         """
-        seconds = float(max(min(seconds, _TIMER_MAX), 0.0))
-        if math.isnan(seconds):
-            raise ValueError("the time to wait is nan; it must be a number of seconds")
-        entry = (clock.monotonic() + seconds, next(self._numbers), Timer(self, callback))
-
-        def add() -> None:
-            # If it was cancelled on its way here, a sweep may have forgotten it already.
-            if entry[2]._callback is not None:
-                heapq.heappush(self._timers, entry)
-
+        if not 0.0 <= seconds <= _TIMER_MAX:
+            seconds = max(min(seconds, _TIMER_MAX), 0.0)
+            if math.isnan(seconds):
+                raise ValueError("the time to wait is nan; it must be a number of seconds")
+        timer = Timer(self, callback)
+        entry = (clock.monotonic() + float(seconds), next(self._numbers), timer)
         if self._thread.get(None) == threading.get_ident():
-            add()
+            heapq.heappush(self._timers, entry)
         else:
-            self.call_soon(add)
-        return entry[2]
+            self.call_soon(partial(self._add_timer, entry))
+        return timer
 
     def call_when_freed(self, owner: object, callback: Callback) -> None:
         """Runs the callback in the first round after the garbage collector has freed the owner."""
@@ -171,6 +177,11 @@ class Loop:
             self._selector.register(sock, events, callback)
             self._sockets.add(sock)
 
+    def receive(self, sock: socket.socket) -> bytes:
+        """As ``sock.recv``. On the loop's thread only."""
+        # `recv` would map and unmap a whole buffer for each read.
+        return bytes(self._buffer[: sock.recv_into(self._buffer)])
+
     def close(self, sock: socket.socket) -> None:
         """Closes a socket. On the loop's thread only."""
         if sock in self._sockets:
@@ -188,6 +199,11 @@ class Loop:
         # A child inherits no kqueue, so elsewhere its number may belong to another file by now.
         if sys.platform == "linux":
             self._selector.close()
+
+    def _add_timer(self, entry: tuple[float, int, Timer]) -> None:
+        # If it was cancelled on its way here, a sweep may have forgotten it already.
+        if entry[2]._callback is not None:
+            heapq.heappush(self._timers, entry)
 
     def _drain(self, _: int) -> None:
         with contextlib.suppress(BlockingIOError):
@@ -221,6 +237,7 @@ class Loop:
             _running.discard((self._pid, own))
 
     def _round(self, seconds_max: float) -> None:
+        self._rounds += 1
         self._is_asleep = True
         if self._timers:
             seconds_max = min(seconds_max, self._timers[0][0] - clock.monotonic())

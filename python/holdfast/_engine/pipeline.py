@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import DecodeError
 
 from holdfast._engine import rpc, task
+from holdfast._engine.promise import Promise
 from holdfast._wire.pipeline_pb2 import ExchangeRequest, ExchangeResponse, PipedCall
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class Pipeline:
     """The shared stream of one connection. Thread-safe."""
 
     def __init__(self, loop: Loop, link: Link) -> None:
-        self._loop = loop
+        self.loop = loop
         self._link = link
         # Held briefly, never during callbacks. Taken before the connection's lock.
         self._lock = threading.Lock()
@@ -87,7 +88,7 @@ class Pipeline:
             with self._lock:
                 exchange.flush()
 
-        self._loop.call_soon(flush)
+        self.loop.call_soon(flush)
 
     def take(self, exchange: _Exchange, number: int) -> Future[bytes] | None:
         """Removes and returns the future of an answered call; None if it was abandoned."""
@@ -146,7 +147,7 @@ class _Exchange:
         if len(self.owed) >= _CALLS_MAX:
             return None
         self._last = number = self._last + 1
-        answer: Future[bytes] = Future()
+        answer: Future[bytes] = Promise(self._pipeline.loop)
         is_alone = not self.owed
         self.owed[number] = (answer, path, seconds, request)
         timeout_ms = max(1, int(seconds * 1000))

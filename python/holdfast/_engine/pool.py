@@ -143,8 +143,12 @@ class Pool:
         """
         if self._follows_file and all(endpoint.fault for endpoint in self.configured()):
             self._read_credential()
-        faults = {e.address: e.fault for e in self._endpoints if e.fault is not None}
-        return faults if len(faults) == len(self._endpoints) else None
+        faults = {}
+        for endpoint in self._endpoints:
+            if endpoint.fault is None:
+                return None
+            faults[endpoint.address] = endpoint.fault
+        return faults
 
     def at(self, address: str) -> Endpoint:
         """The endpoint of this address, known or not."""
@@ -175,16 +179,18 @@ class Pool:
         self.cluster = ""
         self._forget_members()
 
-    def observe(self, source: Endpoint, header: Header, *, has_answered: bool) -> None:
+    def observe(
+        self, source: Endpoint, header: Header | ResponseHeader, *, has_answered: bool
+    ) -> None:
         """Records a node's response header, and whether the node carried out the call.
 
         Raises:
             ForeignClusterError: it is a node of another cluster.
         """
-        if header.cluster_id:
-            if header.cluster_id != self.cluster:
-                self._take_in(source, header.cluster_id)
-            source.cluster = source.own_cluster = header.cluster_id
+        if cluster := header.cluster_id:
+            if cluster != self.cluster:
+                self._take_in(source, cluster)
+            source.cluster = source.own_cluster = cluster
             if self._strangers:
                 self._complain()
         if has_answered:

@@ -1,4 +1,4 @@
-"""The future that a program's thread gets for work on the loop's thread.
+"""The future that a program's thread gets for work on the loop's thread, and that calls use there.
 
 ``concurrent.futures.Future`` takes a lock in each method. A signal handler that raises may leave
 that lock held. One that makes a call may wait for the loop while the loop waits for the lock.
@@ -15,7 +15,7 @@ import logging
 import queue
 from collections import deque
 from concurrent.futures import CancelledError, Future, InvalidStateError
-from typing import Any, Callable, NamedTuple, TypeVar
+from typing import Any, Callable, Optional, TypeVar
 
 from holdfast._engine import green, loop
 
@@ -24,24 +24,31 @@ log = logging.getLogger("holdfast")
 T = TypeVar("T")
 
 
-class _Outcome(NamedTuple):
-    result: Any = None
-    error: BaseException | None = None
-
-
-_CANCELLED = _Outcome()
+_Outcome = tuple[Any, Optional[BaseException]]
+"""A result, or an error."""
+_CANCELLED: _Outcome = (None, None)
+"""Told apart from a result of None by its identity."""
 
 
 class Promise(Future[T]):
-    """A lock-free future. Only the loop's thread sets its result or exception."""
+    """A lock-free future. Only the loop's thread sets its result or exception.
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.loop = loop.here()
+    It has none of the base class's state, which costs more than all of this class.
+    """
+
+    def __init__(self, own: loop.Loop | None = None) -> None:
+        self.loop = own or loop.here()
         # One entry at most: `setdefault` is the atomic step.
         self._outcome: dict[None, _Outcome] = {}
         self._callbacks: deque[Callable[[Future[T]], object]] = deque()
         self._is_published = False
+
+    def __repr__(self) -> str:
+        state = "cancelled" if self.cancelled() else "finished" if self.done() else "pending"
+        return f"<{type(self).__name__} at {id(self):#x} state={state}>"
+
+    def running(self) -> bool:
+        return False
 
     def done(self) -> bool:
         return bool(self._outcome)
@@ -64,7 +71,7 @@ class Promise(Future[T]):
             return
         self._callbacks.append(fn)
         if self._is_published:
-            self.loop.call_soon(self._call_back)
+            self.loop.call_soon(self._publish)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         if not self._outcome:
@@ -74,14 +81,15 @@ class Promise(Future[T]):
                 loop.take(told, timeout)
             except queue.Empty:
                 raise concurrent.futures.TimeoutError from None
-        if self.cancelled():
+        outcome = self._outcome[None]
+        if outcome is _CANCELLED:
             raise CancelledError
-        return self._outcome[None].error
+        return outcome[1]
 
     def result(self, timeout: float | None = None) -> T:
         error = self.exception(timeout)
         if error is None:
-            result: T = self._outcome[None].result
+            result: T = self._outcome[None][0]
             return result
         try:
             raise error
@@ -90,28 +98,43 @@ class Promise(Future[T]):
             del self, error
 
     def set_result(self, result: T) -> None:
-        self._decide(_Outcome(result))
-        super().set_result(result)
-        self._call_back()
+        self._decide((result, None))
 
     def set_exception(self, exception: BaseException | None) -> None:
-        self._decide(_Outcome(None, exception))
-        super().set_exception(exception)
-        self._call_back()
+        self._decide((None, exception))
 
     def _decide(self, outcome: _Outcome) -> None:
         if self._outcome.setdefault(None, outcome) is not outcome:
             raise InvalidStateError
+        self._publish()
 
     def _cancel(self) -> None:
         if self._outcome.setdefault(None, _CANCELLED) is _CANCELLED:
-            super().cancel()
-            self._call_back()
+            self._publish()
 
-    def _call_back(self) -> None:
+    def _publish(self) -> None:
         self._is_published = True
         while self._callbacks:
             try:
                 self._callbacks.popleft()(self)
             except BaseException:
                 log.exception("a callback failed")
+
+
+class FullPromise(Promise[T]):
+    """A promise that ``concurrent.futures.wait`` and ``as_completed`` also accept."""
+
+    def __init__(self) -> None:
+        Future.__init__(self)
+        super().__init__()
+
+    def _publish(self) -> None:
+        if not self._is_published:
+            result, error = self._outcome[None]
+            if self.cancelled():
+                Future.cancel(self)
+            elif error is None:
+                Future.set_result(self, result)
+            else:
+                Future.set_exception(self, error)
+        super()._publish()

@@ -83,6 +83,8 @@ def binding(
         return value
 
     def bind(core: Any, /, *args: P.args, **kwargs: P.kwargs) -> Callable[[], T]:
+        if not lists:
+            return functools.partial(operation, core, *args, **kwargs)
         given = [own(place, value) for place, value in enumerate(args)]
         named = {name: own(name, value) for name, value in kwargs.items()}
         return functools.partial(operation, core, *given, **named)

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast._engine import clock, loop, task, waiting
+from holdfast._engine.deadline import Deadline
 from holdfast._engine.task import Mailbox, Signal, wait
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, NEVER, bound
@@ -209,11 +210,11 @@ def test_signal_is_told_once_and_to_all():
 
 
 def test_mailbox_hands_out_in_order_and_waits_for_a_time():
-    mailbox = Mailbox()
+    mailbox = Mailbox(loop.here())
     assert task.start(mailbox.get(0.01)).result(HANG) is None
     getting = task.start(mailbox.get(HANG))
     for n in (1, 2):
-        mailbox.put(n)
+        loop.here().call_soon(functools.partial(mailbox.put, n))
     assert getting.result(HANG) == 1
     assert task.start(mailbox.get(HANG)).result(HANG) == 2
 
@@ -257,6 +258,18 @@ def test_timer_that_never_goes_off_ends_nothing(seconds):
     wait_until(lambda: own._timers and own._is_asleep, "it sleeps")
     own.call_later(-seconds, ran.set)
     assert ran.wait(HANG)
+
+
+# CLOCK_BOOTTIME alone moves while the machine is suspended.
+@pytest.mark.parametrize("moving", ["monotonic", "now"])
+def test_deadline_passes_on_either_clock(monkeypatch, moving):
+    clocks = SimpleNamespace(monotonic=lambda: 0.0, now=lambda: 0.0)
+    for name in ("clock", "boottime"):
+        monkeypatch.setattr(f"holdfast._engine.deadline.{name}", clocks)
+    whole = Deadline(10)
+    deadlines = [whole.at_most(5), whole, whole.at_most(20)]
+    setattr(clocks, moving, lambda: 7.0)
+    assert [one.remaining() for one in deadlines] == [0.0, 3.0, 3.0]
 
 
 def test_nan_is_refused():
