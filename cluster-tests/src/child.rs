@@ -33,7 +33,8 @@ impl Child {
         Ok(Child { process, lines })
     }
 
-    pub(crate) fn tell(&mut self, line: &str) -> anyhow::Result<()> {
+    /// Writes a line to the process's input.
+    pub fn tell(&mut self, line: &str) -> anyhow::Result<()> {
         Ok(writeln!(self.process.stdin.as_mut().context("its input is a pipe")?, "{line}")?)
     }
 

@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use tonic::Code;
 
 use super::state::listing::Page;
+use super::state::turn_end::TurnEnd;
 use super::state::{State, StateItem};
 use super::watch::Watch;
 use super::watch::events::{Change, Event, WatchFilter, change, filter};
@@ -53,6 +54,7 @@ pub struct Batch {
 #[derive(Debug)]
 pub struct Follower {
     client: Client,
+    turn_end: TurnEnd,
     object: i64,
     /// The namespace and the object, as a cursor names them.
     subject: String,
@@ -108,6 +110,7 @@ impl State {
         let namespace: String = namespace.unwrap_or("default").bytes().map(escape).collect();
         Follower {
             client: self.client.with_linearizable_reads(),
+            turn_end: self.turn_end.clone(),
             object,
             subject: format!("{namespace}:{object}"),
             cluster: None,
@@ -140,6 +143,7 @@ impl Follower {
     ///   without a cursor.
     /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object.
     /// - `UNKNOWN_OBJECT` if the object does not exist, or was removed.
+    /// - `STALE_FENCE` if it comes from [`Turn::state`](crate::Turn::state), and the turn is over.
     pub async fn next(&mut self) -> Result<Batch, Error> {
         let object = self.object;
         self.next_reporting(|error| tracing::warn!(object, %error, "cannot follow; retrying")).await
@@ -150,6 +154,10 @@ impl Follower {
     /// # Errors
     /// The same errors as [`Follower::next`].
     pub async fn next_reporting(&mut self, outage: impl FnOnce(&Error)) -> Result<Batch, Error> {
+        self.turn_end.clone().limit(self.wait(outage)).await
+    }
+
+    async fn wait(&mut self, outage: impl FnOnce(&Error)) -> Result<Batch, Error> {
         let mut outage = Some(outage);
         loop {
             if let Some(batch) = self.take() {

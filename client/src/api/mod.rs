@@ -33,6 +33,7 @@ pub(crate) use state::ROUNDS_AT_ONCE;
 pub use state::json_object::{JsonError, JsonObject};
 pub use state::listing::{Object, Page};
 pub use state::transfer::{Export, Row};
+pub(crate) use state::turn_end::TurnEnd;
 pub use state::{Created, State, StateItem, Value, Written};
 pub use trust::Trust;
 pub use watch::events::{Change, Event, WatchFilter};

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Upper limit on any call time-out (24 h). Prevents overflow in clock arithmetic.
 pub(crate) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+/// Upper limit on the time-out of a write (12 h): half of the longest idle time that the cluster grants a session.
+pub(crate) const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(43_200);
 /// The default of [`ClientConfig::attempt_timeout`].
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -29,7 +31,8 @@ pub struct ClientConfig {
     /// At the default of 1 s, the client may wait less: a small call makes its second attempt after three times the
     /// measured latency, but no sooner than 350 ms. With any other value, the wait does not adapt to latency.
     pub attempt_timeout: Duration,
-    /// How long the cluster keeps an unused session of this client; 10 s to 24 h, in whole milliseconds.
+    /// How long the cluster keeps an unused session of this client; 10 s to 24 h, in whole milliseconds. A
+    /// [`Standby`](crate::Standby) raises it to twice its ttl, so that the writes of its work outlast an outage.
     pub session_idle: Duration,
     /// How often the client sends an HTTP/2 ping on each open connection, including idle ones.
     pub keepalive_interval: Duration,

@@ -12,7 +12,7 @@ mod trimmed;
 
 pub use boottime::BootTime;
 pub use config::ClientConfig;
-pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX};
+pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX, WRITE_TIMEOUT_MAX};
 pub(crate) use deadline::Deadline;
 pub(crate) use errand::Errand;
 pub(crate) use error::is_lost_session;

@@ -47,17 +47,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The session of a client and all its clones; opened when first needed.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    idle: Duration,
     // A blocking mutex is enough, because it is held only to clone or replace the `Arc`.
     current: Mutex<Option<Arc<Session>>>,
-    // Held while a session is being opened, so that other callers wait for the result.
-    opening: tokio::sync::Mutex<()>,
+    /// The idle time-out of a new session. Locked while one is being opened, so that other callers wait for the result.
+    idle: tokio::sync::Mutex<Duration>,
 }
 
 impl Sessions {
     /// Starts with `session`, if given, instead of opening a new one. No other client may still use that session.
     pub(crate) fn new(idle: Duration, session: Option<Arc<Session>>) -> Sessions {
-        Sessions { idle, current: Mutex::new(session), opening: tokio::sync::Mutex::new(()) }
+        Sessions { current: Mutex::new(session), idle: tokio::sync::Mutex::new(idle) }
     }
 
     /// Returns a session that will outlive any write that begins now.
@@ -69,14 +68,23 @@ impl Sessions {
         if let Some(session) = self.usable(pool, BootTime::now()) {
             return Ok(session);
         }
-        let opening = tokio::time::timeout(deadline.remaining(), self.opening.lock()).await;
-        let _opening = opening.map_err(|_| not_sent("cannot open a session in time"))?;
+        let idle = tokio::time::timeout(deadline.remaining(), self.idle.lock()).await;
+        let idle = idle.map_err(|_| not_sent("cannot open a session in time"))?;
         if let Some(session) = self.usable(pool, BootTime::now()) {
             return Ok(session);
         }
-        let session = Arc::new(open(pool, self.idle, deadline).await?);
+        let session = Arc::new(open(pool, *idle, deadline).await?);
         *locked(&self.current) = Some(session.clone());
         Ok(session)
+    }
+
+    /// Gives later writes a session with at least this idle time-out. A shorter session expires after its last write.
+    pub(crate) async fn lengthen(&self, wanted: Duration) {
+        let mut idle = self.idle.lock().await;
+        if *idle < wanted {
+            *idle = wanted;
+            self.take();
+        }
     }
 
     /// Takes the current session, so that the caller can close it.

@@ -30,7 +30,7 @@ use super::expiry::{Expiry, Loss, counted};
 use super::groups::Groups;
 use super::held_claim::HeldClaim;
 use super::lock_request::LockRequest;
-use super::queue::{self, Asked, Grantable};
+use super::queue::{self, Asked, Grantable, WithoutWatch};
 use super::release::Release;
 use super::renewal::{Held, Span, pause, renew};
 use super::{attach, audit};
@@ -242,7 +242,16 @@ impl LeaseHolder {
     /// # Errors
     /// The same errors as [`LeaseHolder::await_claim`].
     pub async fn hold_claim(&self, change_source: i64) -> Result<HeldClaim, Error> {
-        let (token, receipt) = self.wait(&Source(change_source), Recipient::Handle).await?;
+        self.hold_claim_or(change_source, WithoutWatch::Fail).await
+    }
+
+    pub(super) async fn hold_claim_or(
+        &self,
+        change_source: i64,
+        without_watch: WithoutWatch,
+    ) -> Result<HeldClaim, Error> {
+        let (token, receipt) =
+            self.wait(&Source(change_source), Recipient::Handle, without_watch).await?;
         Ok(HeldClaim::new(self.held.clone(), Fence { change_source, token }, receipt))
     }
 
@@ -273,7 +282,7 @@ impl LeaseHolder {
     /// Each wait uses a watch, and a client with its clones can have 1,024 watches on each node that it reaches. A
     /// further wait is refused as `TOO_MANY_WATCHES`, and leaves the queue. For more waits, use another [`Client`].
     pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
-        Ok(self.wait(&Source(change_source), Recipient::Caller).await?.0)
+        Ok(self.wait(&Source(change_source), Recipient::Caller, WithoutWatch::Fail).await?.0)
     }
 
     /// Waits for a lock, first come, first served, and holds it under this lease. Dropping the future undoes the call,
@@ -285,7 +294,10 @@ impl LeaseHolder {
     /// # Errors
     /// The same errors as [`Locks::hold`](crate::Locks::hold).
     pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
-        Ok(self.wait(&LockRequest::new(name, slots), Recipient::Caller).await?.0)
+        Ok(self
+            .wait(&LockRequest::new(name, slots), Recipient::Caller, WithoutWatch::Fail)
+            .await?
+            .0)
     }
 
     /// Takes a lock under this lease if it is free; otherwise returns `None`. Dropping the future undoes the call.
@@ -309,9 +321,11 @@ impl LeaseHolder {
         &self,
         wanted: &T,
         recipient: Recipient,
+        without_watch: WithoutWatch,
     ) -> Result<(T::Grant, Receipt), Error> {
         let undo = Undo::new(&self.held, wanted);
-        let granted = self.held.guard(queue::wait(&self.held, wanted, recipient)).await?;
+        let granted =
+            self.held.guard(queue::wait(&self.held, wanted, recipient, without_watch)).await?;
         undo.dismiss();
         Ok(granted)
     }

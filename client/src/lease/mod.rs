@@ -41,4 +41,4 @@ pub use move_listener::MoveListener;
 pub use named_lock::NamedLock;
 #[doc(hidden)]
 pub use standby::candidate;
-pub use standby::{Standby, Turn};
+pub use standby::{Standby, StandbyHandle, StandbyStatus, Turn};

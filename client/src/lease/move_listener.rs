@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::held_claim::HeldClaim;
 use super::holder::LeaseHolder;
+use super::queue::WithoutWatch;
 use super::renewal::{Held, pause};
 use crate::api::{Fence, Watch};
 use crate::base::{BootTime, Error};
@@ -38,7 +39,7 @@ struct Claim {
 impl LeaseHolder {
     /// Like [`LeaseHolder::hold_claim`], but a move waits for this owner. The caller checks
     /// [`MoveListener::deadline`], stops its work, and releases the claim. A lease can have one such claim at a time.
-    /// While a node runs a release up to 0.8.0, moves do not wait.
+    /// While a node runs a release up to 0.8.0, moves do not wait. At the limit of watches, this call polls.
     ///
     /// # Errors
     /// The errors of [`LeaseHolder::hold_claim`]. Refused as `STALE_FENCE` if the claim ends right after its grant.
@@ -50,7 +51,7 @@ impl LeaseHolder {
         let mut claim =
             Claim { held: self.held.clone(), fence, deadline: watch::Sender::new(None) };
         claim.answer(false).await?;
-        let held = self.hold_claim(change_source).await?;
+        let held = self.hold_claim_or(change_source, WithoutWatch::Poll).await?;
         claim.fence = held.fence();
         let revision = claim.answer(false).await?;
         let claim = Arc::new(claim);

@@ -22,6 +22,17 @@ use crate::engine::{Client, Receipt, Recipient, Resource};
 /// each hand-over.
 const FREE_MAX: Duration = Duration::from_secs(1);
 
+/// How often a waiter asks again while it cannot get a watch.
+pub(super) const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// What a wait does if the client has all the watches that the nodes allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WithoutWatch {
+    Fail,
+    /// It keeps its place in the queue, and asks again until it gets a watch or the grant.
+    Poll,
+}
+
 /// The answer to a lease's request for a resource.
 pub(super) enum Asked<G> {
     Granted(G),
@@ -95,9 +106,11 @@ pub(super) async fn wait<T: Grantable>(
     held: &Held,
     wanted: &T,
     recipient: Recipient,
+    without_watch: WithoutWatch,
 ) -> Result<(T::Grant, Receipt), Error> {
     let (ledger, resource) = (&held.ledger, wanted.resource());
     let mut call = ledger.demand.join(resource.clone());
+    let mut has_warned = false;
     loop {
         let mark = ledger.tokens.mark();
         match held.insist(|client| async move { wanted.ask(&client, held.lease.id).await }).await? {
@@ -109,11 +122,23 @@ pub(super) async fn wait<T: Grantable>(
                 }
             }
             Asked::NotYet { revision } => tokio::select! {
-                event = event_of_grant(held, wanted, revision) => drop(event?),
+                event = event_of_grant(held, wanted, revision) => match event {
+                    Err(error) if without_watch == WithoutWatch::Poll && lacks_watch(&error) => {
+                        if !std::mem::replace(&mut has_warned, true) {
+                            tracing::warn!(lease = held.lease.id, %error, "cannot watch the queue; polling it");
+                        }
+                        tokio::time::sleep(POLL_EVERY).await;
+                    }
+                    event => drop(event?),
+                },
                 () = call.woken() => {}
             },
         }
     }
+}
+
+pub(super) fn lacks_watch(error: &Error) -> bool {
+    error.reason() == Some("TOO_MANY_WATCHES")
 }
 
 /// Waits for the first change after revision `after` that may be a grant to this lease. Returns `None` if the caller

@@ -11,12 +11,14 @@ mod finite;
 pub(super) mod json_object;
 pub(super) mod listing;
 pub(super) mod transfer;
+pub(super) mod turn_end;
 
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use tonic::Code;
 
+use self::turn_end::TurnEnd;
 use super::fence::{AnyFence, bad_fence};
 use crate::base::{Cause, Deadline, Error, grouped};
 use crate::engine::{Client, numbered};
@@ -34,6 +36,7 @@ const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 pub struct State {
     pub(crate) client: Client,
     pub(crate) fence: Option<proto::Fence>,
+    pub(crate) turn_end: TurnEnd,
 }
 
 /// A value and the revision that wrote it.
@@ -89,7 +92,7 @@ impl Client {
     /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
-        State { client: self.clone(), fence: None }
+        State { client: self.clone(), fence: None, turn_end: TurnEnd::default() }
     }
 }
 
@@ -100,7 +103,7 @@ impl State {
     /// The view refuses as `BAD_REQUEST` an import, which cannot be fenced, and a call that names a different fence.
     #[must_use]
     pub fn with_fence(&self, fence: impl Into<AnyFence>) -> State {
-        State { client: self.client.clone(), fence: Some(fence.into().0) }
+        State { fence: Some(fence.into().0), ..self.clone() }
     }
 
     /// Returns the id of an object, and creates the object if it does not exist. The same name and class

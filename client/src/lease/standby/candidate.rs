@@ -9,12 +9,16 @@
 //! - A candidate closes only leases that it has opened, and only in `acquire` and `leave`. Dropping it closes nothing,
 //!   because the command abandons a claim whose processes may have survived.
 
+use std::future::pending;
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{sleep, timeout};
 
+use super::name;
 use crate::api::{Claimant, Claimed, HeldBy, Instance};
 use crate::base::{BootTime, Error};
 use crate::engine::Client;
@@ -24,7 +28,7 @@ use crate::lease::holder::{LeaseHolder, Opened};
 use crate::lease::move_listener::MoveListener;
 use crate::lease::renewal::{Held, is_passing};
 
-/// Pause before the cluster is asked again, after a failure or while the master's name has a lease.
+/// Pause before the cluster is asked again, after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often a new owner looks whether an overdue renewal has arrived.
 const TICK: Duration = Duration::from_millis(20);
@@ -44,16 +48,31 @@ pub struct Candidate {
     pub(super) grace: Duration,
     /// The last lease that it opened. An outage ends that lease here, but not in the cluster.
     pub(super) last_lease: Option<Arc<Held>>,
+    /// The request for a lease, until its answer is taken. If it were cancelled, its lease could block the name.
+    opening: Option<JoinHandle<Result<Opened, Error>>>,
 }
 
 /// Decides how long a [`Candidate`] waits, and tells the user what it waits for.
 pub trait Patience {
+    /// The longest time-out for the first call of the next attempt.
+    fn first_timeout(&self) -> Duration {
+        Duration::MAX
+    }
+
     /// The cluster has answered, and a lease is opened next. `is_first` holds until the candidate has had one.
     fn begin(
         &mut self,
         source: i64,
         is_first: bool,
     ) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// A lease has been opened, which waits for the change source next.
+    fn note_lease(&mut self, _lease: &LeaseHolder) {}
+
+    /// Whether to wait for a name that another process renews. Otherwise that is [`Missed::NameInUse`].
+    fn shares_name(&self) -> bool {
+        false
+    }
 
     /// Whether to try again after an error that may pass.
     fn outlasts(&mut self, error: &Error) -> bool;
@@ -116,7 +135,7 @@ impl Candidate {
     ) -> Candidate {
         let (client, source, master) =
             (client.with_linearizable_reads(), source.to_owned(), master.to_owned());
-        Candidate { client, source, master, ttl, grace, last_lease: None }
+        Candidate { client, source, master, ttl, grace, last_lease: None, opening: None }
     }
 
     /// Waits for the change source. The work of an earlier claim must have ended.
@@ -134,7 +153,16 @@ impl Candidate {
     }
 
     /// Gives up the name, the place in the queue, and the change source. The work must have ended.
-    pub async fn leave(&self) {
+    pub async fn leave(&mut self) {
+        if let Some(opening) = self.opening.take() {
+            let closing = tokio::spawn(async {
+                if let Ok(Ok(Opened::Granted(lease))) = opening.await {
+                    // If this fails, the lease ends after its ttl.
+                    let _ = lease.close().await;
+                }
+            });
+            let _ = timeout(LEAVE_MAX, closing).await;
+        }
         if let Some(held) = self.unclosed_lease() {
             held.expiry.end(Loss::Closed);
             // If this fails, the lease has ended already, or ends with the next attempt or after its ttl.
@@ -144,7 +172,12 @@ impl Candidate {
 
     /// How long before the end of its lease the work is asked to stop.
     pub(super) fn notice(&self) -> Duration {
-        (if self.grace.is_zero() { self.ttl } else { self.grace }) / NOTICE_PART
+        self.span() / NOTICE_PART
+    }
+
+    /// How long the lease lasts in an outage.
+    pub(super) fn span(&self) -> Duration {
+        if self.grace.is_zero() { self.ttl } else { self.grace }
     }
 
     /// The last lease, if the cluster may still have it. In a new cluster, its id may be that of another's lease.
@@ -155,11 +188,14 @@ impl Candidate {
 
     /// Opens a lease, and waits in the queue for as long as that lease lasts.
     async fn attempt(&mut self, patience: &mut impl Patience) -> Result<Owned, Missed> {
-        let source = self.client.change_sources().find_id(&self.source).await?;
+        let first =
+            self.client.with_timeout(self.client.call_timeout().min(patience.first_timeout()));
+        let source = first.change_sources().find_id(&self.source).await?;
         // If the cluster is replaced, the attempt must fail, because the id may then mean another change source.
         let client = self.client.bound_to(self.client.pool().cluster());
         patience.begin(source, self.last_lease.is_none()).await?;
-        let lease = self.open_lease(&client, patience).await?;
+        let lease = self.open_lease(&client, source, patience).await?;
+        patience.note_lease(&lease);
         let (claim, moves) = loop {
             let Claimed::AlreadyClaimed(owner) = lease.claim(source).await? else {
                 break lease.hold_claim_until_moved(source).await?;
@@ -183,12 +219,11 @@ impl Candidate {
     async fn open_lease(
         &mut self,
         client: &Client,
+        source: i64,
         patience: &impl Patience,
     ) -> Result<LeaseHolder, Missed> {
         loop {
-            let (name, instance) = (&self.master, &Instance::random());
-            let open = LeaseHolder::open_with_grace(client, name, instance, self.ttl, self.grace);
-            let held = match open.await? {
+            let held = match self.ask_for_lease(client.clone()).await? {
                 Opened::Granted(lease) => {
                     self.last_lease = Some(lease.held.clone());
                     return Ok(lease);
@@ -198,32 +233,55 @@ impl Candidate {
             match self.unclosed_lease().filter(|own| own.lease.id == held.lease) {
                 Some(own) => own.close().await.map(drop)?,
                 None => tokio::select! {
-                    ended = end_of(client, &held) => ended?,
                     () = patience.over(Obstacle::Name) => return Err(Missed::NameReserved(held)),
+                    ended = self.end_of(client, source, &held, patience) => ended?,
                 },
             }
         }
     }
-}
 
-/// Waits until another process's lease has ended. Fails if that process renews it, which no watch would report.
-async fn end_of(client: &Client, held: &HeldBy) -> Result<(), Missed> {
-    let (masters, mut renewed_at) = (client.masters(), None);
-    while let Some(master) = masters.get(held.master).await?
-        && master.lease == Some(held.lease)
-    {
-        // Each renewal sets this time. The remaining time would not tell: it can also grow when the leader changes.
-        if *renewed_at.get_or_insert(master.last_active_unix_ms) != master.last_active_unix_ms {
+    async fn ask_for_lease(&mut self, client: Client) -> Result<Opened, Error> {
+        let (name, ttl, grace) = (self.master.clone(), self.ttl, self.grace);
+        let opening = self.opening.insert(tokio::spawn(async move {
+            LeaseHolder::open_with_grace(&client, &name, &Instance::random(), ttl, grace).await
+        }));
+        let ended = opening.await;
+        self.opening = None;
+        match ended.map_err(JoinError::try_into_panic) {
+            Ok(opened) => opened,
+            Err(Ok(payload)) => resume_unwind(payload),
+            // The runtime is shutting down, and drops this future next.
+            Err(Err(_cancelled)) => pending().await,
+        }
+    }
+
+    /// Waits until another process's lease of the name has ended.
+    async fn end_of(
+        &self,
+        client: &Client,
+        source: i64,
+        held: &HeldBy,
+        patience: &impl Patience,
+    ) -> Result<(), Missed> {
+        if patience.shares_name() {
+            name::outwait(client, held, (source, &self.source)).await?;
+        } else if name::is_renewed(client, held).await? {
             return Err(Missed::NameInUse(held.clone()));
         }
-        sleep(PAUSE).await;
+        Ok(())
     }
-    Ok(())
 }
 
 /// Whether a new attempt, which looks up the change source again and opens a new lease, may succeed.
 fn may_pass(error: &Error) -> bool {
-    let reasons =
-        ["LEASE_LOST", "STALE_FENCE", "UNKNOWN_CHANGE_SOURCE", "UNKNOWN_SESSION", "OTHER_CLUSTER"];
+    let reasons = [
+        "LEASE_LOST",
+        "STALE_FENCE",
+        "UNKNOWN_CHANGE_SOURCE",
+        "UNKNOWN_MASTER",
+        "UNKNOWN_SESSION",
+        "OTHER_CLUSTER",
+        "COMPACTED",
+    ];
     is_passing(error) || error.reason().is_some_and(|reason| reasons.contains(&reason))
 }

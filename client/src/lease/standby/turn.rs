@@ -2,6 +2,7 @@
 //!
 //! The *deadline* is the time from which another master may start. Once it is in sight, the work is *asked* to stop.
 //! Shortly before it, the work is *cut off*: its future is dropped. Work that blocks past it is *overdue*.
+//! The waits of the turn's state fail a second after the work was asked, or at the cut-off.
 //!
 //! Invariants:
 //! - A turn never goes back a stage, even if a late renewal saves the lease.
@@ -9,7 +10,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Once, Weak};
+use std::sync::{Arc, Mutex, Once, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::candidate::{Candidate, Owned};
-use crate::api::{Fence, State};
-use crate::base::{BootTime, locked};
+use crate::api::{Fence, State, TurnEnd};
+use crate::base::{BootTime, WRITE_TIMEOUT_MAX, locked};
 use crate::engine::Client;
 use crate::lease::expiry::Loss;
 
@@ -31,6 +32,8 @@ const MARGIN_MAX: Duration = Duration::from_millis(500);
 const TAKEN_NOTICE: Duration = Duration::from_secs(1);
 /// The runtime gets this long to drop work that was cut off late, before the work is reported as blocking.
 const DROP_TIME: Duration = Duration::from_millis(100);
+/// Work that waits with `select!` or a timeout gets this long to notice a request to stop, before its waits fail.
+const WAITS_MAX: Duration = Duration::from_secs(1);
 
 /// One period in which a [`Standby`](crate::Standby) owns its change source.
 ///
@@ -54,6 +57,7 @@ struct Clock {
     owned: Weak<Owned>,
     notice: Duration,
     stage: watch::Sender<Stage>,
+    asked_at: OnceLock<BootTime>,
     /// The earliest times seen so far. A std lock, held only to compare them.
     end: Mutex<Option<End>>,
     overdue_logged: Once,
@@ -80,6 +84,9 @@ impl Turn {
     }
 
     /// State whose writes carry the fence. Its calls wait for at least the ttl, so an outage stops the turn first.
+    ///
+    /// A second after the work was asked to stop, [`State::follow`] and the wait of [`State::create_exclusive`] are
+    /// refused as `STALE_FENCE`, also in other tasks. Work that passes this error on has stopped cleanly.
     #[must_use]
     pub fn state(&self) -> State {
         self.state.clone()
@@ -95,6 +102,14 @@ impl Turn {
     pub async fn wait_stopping(&self, time: Duration) -> bool {
         timeout(time, self.clock.reached(Stage::Asked)).await.is_ok() || self.is_stopping()
     }
+
+    pub(super) fn ask(&self, reason: &str) {
+        self.clock.ask(reason);
+    }
+
+    pub(super) fn cut_off(&self) {
+        self.clock.advance(Stage::CutOff);
+    }
 }
 
 impl Running {
@@ -102,8 +117,9 @@ impl Running {
         let clock = Arc::new(Clock {
             master: candidate.master.clone(),
             owned: Arc::downgrade(owned),
-            notice: candidate.notice(),
+            notice: notice(candidate),
             stage: watch::Sender::new(Stage::Working),
+            asked_at: OnceLock::new(),
             end: Mutex::default(),
             overdue_logged: Once::new(),
         });
@@ -114,11 +130,9 @@ impl Running {
             .with_linearizable_reads()
             .bound_to(owned.lease.held.cluster.clone());
         let fence = owned.claim.fence();
-        Running { turn: Turn { clock, fence, state: client.state().with_fence(fence) }, timer }
-    }
-
-    pub(super) fn ask(&self, reason: &str) {
-        self.turn.clock.ask(reason);
+        let turn_end = TurnEnd::at(clock.clone().end_of_waits());
+        let state = State { turn_end, ..client.state().with_fence(fence) };
+        Running { turn: Turn { clock, fence, state }, timer }
     }
 
     /// Returns the result of `work`, or `None` if it was cut off.
@@ -143,7 +157,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.timer.abort();
-        self.turn.clock.advance(Stage::CutOff);
+        self.turn.cut_off();
     }
 }
 
@@ -168,6 +182,20 @@ impl Clock {
         };
         sleep(deadline.since(BootTime::now()).max(DROP_TIME)).await;
         self.log_overdue();
+    }
+
+    /// Reads the clock at each poll, because no timer fires while buffered batches keep the runtime's thread busy.
+    async fn end_of_waits(self: Arc<Self>) {
+        let left = || self.asked_at.get().map(|at| (*at + WAITS_MAX).since(BootTime::now()));
+        let mut timer = pin!(async {
+            self.reached(Stage::Asked).await;
+            let _ = timeout(left().unwrap_or_default(), self.reached(Stage::CutOff)).await;
+        });
+        poll_fn(|context| match self.stage() == Stage::CutOff || left() == Some(Duration::ZERO) {
+            true => Poll::Ready(()),
+            false => timer.as_mut().poll(context),
+        })
+        .await;
     }
 
     fn stage(&self) -> Stage {
@@ -209,6 +237,7 @@ impl Clock {
     }
 
     fn ask(&self, reason: &str) {
+        self.asked_at.get_or_init(BootTime::now);
         if self.advance(Stage::Asked) {
             tracing::info!("master {} stops its work: {reason}", self.master);
         }
@@ -229,5 +258,27 @@ impl Clock {
             let master = &self.master;
             tracing::error!("master {master} has not stopped its work, and another may start");
         });
+    }
+}
+
+/// The candidate's notice, or a longer one if a write of the work could otherwise time out first in an outage.
+fn notice(candidate: &Candidate) -> Duration {
+    candidate.notice().max(candidate.span().saturating_sub(WRITE_TIMEOUT_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ClientConfig;
+    use crate::lease::expiry::counted;
+
+    #[test]
+    fn work_is_asked_to_stop_after_a_renewal_is_due_and_before_a_write_times_out() {
+        let client = Client::connect(ClientConfig::default());
+        for ttl in [10, 600, 15 * 3600, 20 * 3600, 24 * 3600].map(Duration::from_secs) {
+            let candidate = Candidate::new(&client, "source", "master", ttl, Duration::ZERO);
+            let asked_after = counted(ttl) - notice(&candidate);
+            assert!(ttl / 3 < asked_after && asked_after < ttl.min(WRITE_TIMEOUT_MAX), "{ttl:?}");
+        }
     }
 }

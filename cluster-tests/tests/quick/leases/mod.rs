@@ -4,4 +4,5 @@ mod cancelled;
 mod held_claim;
 mod queue;
 mod site;
+mod spawned;
 mod standby;

@@ -6,13 +6,16 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use holdfast_client::{Client, ClientConfig, Error, JsonError, Move, MoveStage, Standby, Turn};
+use holdfast_client::{
+    Client, ClientConfig, Error, ExclusiveError, ExclusiveOptions, JsonError, Move, MoveStage,
+    Standby, Turn,
+};
 use holdfast_cluster_tests::{
     Cluster, HANG, LONG_TTL, Options, holder, is_timed, lasting, lease, millis, wait_for,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::site::{Site, during};
 use crate::quick::trust;
@@ -59,7 +62,7 @@ impl Master {
 }
 
 /// How often the standbys of this process have logged `text` since the first call.
-fn logged(text: &str) -> usize {
+pub(super) fn logged(text: &str) -> usize {
     struct Lines(Arc<Mutex<Vec<u8>>>);
     impl std::io::Write for Lines {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
@@ -77,11 +80,11 @@ fn logged(text: &str) -> usize {
     String::from_utf8_lossy(&LOG.lock().unwrap()).matches(text).count()
 }
 
-async fn is_logged(text: &str) -> anyhow::Result<()> {
+pub(super) async fn is_logged(text: &str) -> anyhow::Result<()> {
     wait_for(text, HANG, async || (logged(text) > 0).then_some(())).await
 }
 
-async fn move_to_rival(site: &Site, wait: Duration) -> anyhow::Result<Move> {
+pub(super) async fn move_to_rival(site: &Site, wait: Duration) -> anyhow::Result<Move> {
     let (sources, rival) = (site.direct.change_sources(), site.rival.lease().id);
     sources.await_claim(rival, site.source).await?;
     sources.begin_move(site.source, rival, wait).await?.context("the rival does not wait")
@@ -177,9 +180,15 @@ async fn shutdown_leaves_the_queue_and_waits_for_the_work() -> anyhow::Result<()
 // Each round needs the name and the change source that the last one has freed.
 #[tokio::test]
 async fn result_error_panic_and_cancellation_release_and_propagate() -> anyhow::Result<()> {
+    const LINES: [&str; 3] = [
+        "master ending ends, because its work has returned",
+        "master ending has failed in its work, and ends: broken",
+        "master ending has failed in its work, and ends: the work panicked: called `Result::unwrap",
+    ];
+    ensure!(LINES.map(logged) == [0; 3]);
     let site = Site::start().await?;
     for end in ["Ok(Some(7))", "broken", "panicked", "cancelled"] {
-        let mut master = Master::at(&site, "a");
+        let mut master = Master::at(&site, "ending");
         let (turn, ending) = master.turn().await?;
         match end {
             "broken" => ending.send(Err(anyhow!(end))).unwrap(),
@@ -190,12 +199,73 @@ async fn result_error_panic_and_cancellation_release_and_propagate() -> anyhow::
         let result = format!("{:?}", master.result().await);
         ensure!(result.contains(end) && turn.is_stopping(), "{result}");
     }
+    ensure!(LINES.map(logged) == [1; 3], "the log must tell of a task that nobody awaits");
     let source = Wanted::Source(site.source);
     let _claim = timeout(HANG, site.rival.hold_claim(site.source)).await??;
     let waiter = site.client.standby("source", "a").ttl(LONG_TTL);
     during(waiter.run(pending::<()>(), async |_| anyhow::Ok(())), site.has_waiters(source, 1))
         .await?;
     site.has_waiters(source, 0).await?;
+    site.cluster.finish().await
+}
+
+#[tokio::test]
+async fn shutdown_ends_work_that_follows_values_after_a_second() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let object = site.direct.state().get_object_id("jobs", "Queue").await?;
+    site.direct.state().set(object, "first", "1").await?;
+    let (seen, mut batches) = mpsc::unbounded_channel();
+    let work = async |turn: Turn| -> anyhow::Result<()> {
+        let mut follower = turn.state().follow(object, None);
+        loop {
+            seen.send(follower.next().await.context("follow the jobs")?)?;
+        }
+    };
+    let mut asked_at = None;
+    let shutdown = async {
+        batches.recv().await;
+        asked_at = Some(Instant::now());
+    };
+    let run = site.client.standby("source", "a").ttl(LONG_TTL).run(shutdown, work);
+    ensure!(timeout(HANG, run).await??.is_none());
+    let waited = asked_at.context("no batch")?.elapsed();
+    ensure!(waited > millis(900), "work with a timeout had no time to see the stop");
+    site.cluster.finish().await
+}
+
+#[tokio::test]
+async fn waits_of_other_tasks_end_with_the_turn() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let mut master = Master::at(&site, "a");
+    let (turn, ending) = master.turn().await?;
+    let (state, direct) = (turn.state(), site.direct.state());
+    let object = state.get_object_id("jobs", "Queue").await?;
+    direct.set(object, "first", "1").await?;
+    let mut follower = state.follow(object, None);
+    timeout(HANG, follower.next()).await??;
+    let options = ExclusiveOptions { ttl: HANG, wait: LONG_TTL };
+    let (began, has_begun) = oneshot::channel();
+    let creator = direct.create_exclusive(object, "slow", options, |_| {
+        began.send(()).unwrap();
+        pending::<anyhow::Result<Vec<u8>>>()
+    });
+    during(creator, async {
+        timeout(HANG, has_begun).await??;
+        let waiter = state.create_exclusive(object, "slow", options, async |_| anyhow::Ok("2"));
+        let mut waiter = std::pin::pin!(waiter);
+        during(&mut waiter, move_to_rival(&site, LONG_TTL)).await?;
+        ensure!(turn.wait_stopping(HANG).await);
+        ending.send(Ok(0)).unwrap();
+        let Err(ExclusiveError::Call(error)) = timeout(HANG, waiter).await? else {
+            anyhow::bail!("the wait has not failed")
+        };
+        ensure!(error.reason() == Some("STALE_FENCE"), "{error}");
+        Ok(())
+    })
+    .await?;
+    direct.set(object, "second", "2").await?;
+    let late = timeout(HANG, follower.next()).await?;
+    ensure!(late.as_ref().is_err_and(|it| it.reason() == Some("STALE_FENCE")), "{late:?}");
     site.cluster.finish().await
 }
 
@@ -243,6 +313,8 @@ async fn start_outwaits_an_outage_and_a_dead_lease_of_its_name() -> anyhow::Resu
 
 #[tokio::test]
 async fn name_in_use_and_bad_settings_are_errors() -> anyhow::Result<()> {
+    const REFUSED: &str = "master a cannot stand by, and ends: master a already runs";
+    ensure!(logged(REFUSED) == 0);
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = cluster.client();
     let other = holder(&client, "a", millis(6_000)).await?;
@@ -254,6 +326,7 @@ async fn name_in_use_and_bad_settings_are_errors() -> anyhow::Result<()> {
     ] {
         assert_eq!(Master::start(standby).refusal().await?, reason);
     }
+    ensure!(logged(REFUSED) == 1);
     let nowhere = Client::connect(ClientConfig::new(["no port"])).standby("source", "b");
     ensure!(format!("{:?}", Master::start(nowhere).result().await).contains("host:port"));
     other.close().await?;

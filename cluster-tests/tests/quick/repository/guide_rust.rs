@@ -1,6 +1,7 @@
 //! The Rust of docs/guides/rust.md and README.md compiles: each block is the body of a function here.
 //!
-//! All but the masters also run. Those would take over the signals of the test process.
+//! All but the masters also run. Those would take over the signals of the test process. The server is a program of its
+//! own, `src/bin/guide_server.rs`, which the system tier runs.
 
 use std::path::Path;
 
@@ -10,17 +11,19 @@ use holdfast_cluster_tests::{Cluster, Options, holdfast};
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The addresses and files of the page, and the arguments that replace them here.
-const REPLACED: [(&str, &str); 4] = [
+const REPLACED: [(&str, &str); 5] = [
     (r#"["127.0.0.1:7480", "127.0.0.1:7490"]"#, "endpoints"),
     (r#""holdfast://127.0.0.1:7480,127.0.0.1:7490/jobs""#, "uri"),
     (r#""ci.credential""#, "path"),
     (r#"new("holdfast")"#, "new(holdfast().unwrap())"),
+    ("axum::serve(", "Server("),
 ];
 
 #[test]
 fn each_block_of_the_page_is_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let source = words(include_str!("guide_rust.rs"));
+    let source = words(include_str!("guide_rust.rs"))
+        + &words(include_str!("../../../src/bin/guide_server.rs"));
     let mut page = include_str!("../../../../docs/guides/rust.md").to_owned();
     page += include_str!("../../../../README.md");
     for (literal, argument) in REPLACED {
@@ -155,6 +158,7 @@ async fn master(client: holdfast_client::Client) -> Outcome {
 #[expect(dead_code, reason = "it is only compiled")]
 async fn master_of_the_readme() -> Outcome {
     use holdfast_client::{Client, JsonError, Turn};
+    use tokio::signal::unix::{SignalKind, signal};
 
     async fn poll(turn: Turn) -> Result<(), JsonError> {
         let repo = turn.state().object("git-main", "Poller"); // its writes are fenced
@@ -163,7 +167,10 @@ async fn master_of_the_readme() -> Outcome {
         }
         Ok(())
     }
-    Client::from_env()?.standby("git-main", "master-a").run(tokio::signal::ctrl_c(), poll).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let master = Client::from_env()?.standby("git-main", "master-a").spawn(poll);
+    tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
+    master.stop().await; // a standby takes over at once
     Ok(())
 }
 

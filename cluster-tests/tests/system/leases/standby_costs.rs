@@ -1,10 +1,10 @@
-//! What a `Standby` costs: the pause between two turns, and processor time while it is idle.
+//! What a `Standby` costs: the pause between two turns, and processor time at its start and while it is idle.
 
 use std::future::pending;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::{Client, Turn};
+use holdfast_client::{Client, StandbyHandle, Turn};
 use holdfast_cluster_tests::{Cluster, HANG, Percentiles, bound, holder, millis, report, scale};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
@@ -67,6 +67,49 @@ async fn idle_standby_costs_no_more_than_hold_claim() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/dev/full-size runs it"]
+async fn start_among_500_masters_costs_at_most_twice_that_among_50() -> anyhow::Result<()> {
+    let cluster = Cluster::start_three().await?;
+    let (mut few, mut many) = (Vec::new(), Vec::new());
+    for round in 0..3 {
+        for (count, costs) in [(50, &mut few), (500, &mut many)] {
+            let client = cluster.client().with_namespace(&format!("{count}-{round}"));
+            costs.push(tokio::task::spawn_blocking(move || start_time(&client, count)).await??);
+        }
+    }
+    let [few, many] = [few, many].map(|costs| Percentiles::of(costs).median());
+    let ratio = many.div_duration_f64(few);
+    let figure = format!("{few:.2?} among 50, {many:.2?} among 500, ratio {ratio:.2}");
+    report("start of a Rust master: processor time", &figure);
+    ensure!(ratio <= 2.0, "{figure}");
+    cluster.finish().await
+}
+
+/// Starts masters of as many change sources on this thread. Returns the processor time for each, until all work.
+#[tokio::main(flavor = "current_thread")]
+async fn start_time(client: &Client, count: u32) -> anyhow::Result<Duration> {
+    let ((began, mut turns), before) = (mpsc::unbounded_channel(), thread_time()?);
+    let masters = Vec::from_iter((0..count).map(|nth| {
+        let (name, began) = (nth.to_string(), began.clone());
+        client.standby(&name, &name).spawn(move |turn| {
+            let sent = began.send(turn.clone());
+            async move {
+                turn.wait_stopping(Duration::MAX).await;
+                sent
+            }
+        })
+    }));
+    let mut first_turns = Vec::new();
+    for _ in 0..count {
+        first_turns.push(timeout(HANG, turns.recv()).await?.context("no master")?);
+    }
+    let used = thread_time()? - before;
+    ensure!(!first_turns.iter().any(Turn::is_stopping), "a master has lost its lease");
+    futures::future::join_all(masters.iter().map(StandbyHandle::stop)).await;
+    Ok(used / count)
+}
+
 /// Runs pairs of an owner and a waiter on this thread. Returns the processor time of one master in a second.
 #[tokio::main(flavor = "current_thread")]
 async fn idle_time<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
@@ -82,11 +125,14 @@ async fn idle_time<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         }
         await_waiter(cluster, &source).await?;
     }
-    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
-    let before = used()?;
+    let before = thread_time()?;
     sleep(Duration::from_secs(seconds.into())).await;
     ensure!(masters.try_join_next().is_none(), "a master has ended");
-    Ok((used()? - before) / (2 * PAIRS * seconds))
+    Ok((thread_time()? - before) / (2 * PAIRS * seconds))
+}
+
+fn thread_time() -> anyhow::Result<Duration> {
+    Ok(clock_gettime(ClockId::ThreadCPUTime).try_into()?)
 }
 
 async fn await_waiter(cluster: &Cluster, source: &str) -> anyhow::Result<()> {
