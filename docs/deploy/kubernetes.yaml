@@ -43,8 +43,6 @@ spec:
   replicas: 3
   # The default would wait for the first pod, which never becomes ready alone.
   podManagementPolicy: Parallel
-  updateStrategy:
-    type: RollingUpdate
   selector:
     matchLabels:
       app.kubernetes.io/name: holdfast
@@ -112,6 +110,11 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             successThreshold: 3
+          # A new pod has a new address, which a DNS cache may hide from clients for 30 s. This pause slows
+          # an update, so that they find the first new pod before the last old one stops.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "15"] }
           # The default quota follows from the limit: 240 MiB. A limit on CPU would delay heartbeats.
           resources:
             requests: { cpu: 250m, memory: 2Gi }
