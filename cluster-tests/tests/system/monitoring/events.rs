@@ -75,7 +75,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
     cluster.start_node(leader)?;
     let shows_them = async || {
         let page = http::get(&cluster.endpoint(leader), "/").await.ok()?.body;
-        (page.contains("Hand-over") && page.contains(&format!("n{id} is back"))).then_some(())
+        (page.contains("Handover") && page.contains(&format!("n{id} is back"))).then_some(())
     };
     cluster.wait("the page shows the events", shows_them).await
 }

@@ -114,7 +114,7 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     );
     ensure!(ui.ask("HEAD", &printed, "").await?.0 == 405);
     let tab = ui.open(&printed).await?;
-    let page = ui.shows(&cluster, &tab, 200, "Hand-over").await?;
+    let page = ui.shows(&cluster, &tab, 200, "Handover").await?;
     ensure!(page.contains("content-security-policy: ") && page.contains("sha256-"), "{page}");
 
     let Tab { path, cookie } = &tab;
@@ -147,10 +147,10 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     let mut other = Ui::start(&cluster.endpoint(0), &file, Path::new("true"))?;
     let link = other.link().await?;
     let page = other.shows(&cluster, &other.open(&link).await?, 200, "became the leader").await?;
-    ensure!(!page.contains("Hand-over") && !page.contains("first-master"), "{page}");
+    ensure!(!page.contains("Handover") && !page.contains("first-master"), "{page}");
 
     cluster.pause(1)?;
-    ui.shows(&cluster, &tab, 200, "Hand-over").await?;
+    ui.shows(&cluster, &tab, 200, "Handover").await?;
     cluster.kill_all();
     ui.shows(&cluster, &tab, 502, "Connection refused").await?;
     Ok(())

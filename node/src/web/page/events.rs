@@ -90,7 +90,7 @@ fn sentence(what: &What) -> Vec<Part> {
         What::Joined(id) => format!("{} joined", node_name(*id)),
         What::Left(id) => format!("{} left", node_name(*id)),
         What::Silent(Presence { node_id, seen_by: 0, .. }) => {
-            format!("{} fell silent", node_name(*node_id))
+            format!("{} became unreachable", node_name(*node_id))
         }
         What::Silent(Presence { node_id, seen_by, .. }) => {
             format!("{} stopped answering {}", node_name(*node_id), node_name(*seen_by))
@@ -103,7 +103,7 @@ fn sentence(what: &What) -> Vec<Part> {
 }
 
 fn moved(event: &FailOver) -> Vec<Part> {
-    let mut parts = vec![text(if event.planned { "Hand-over: " } else { "Fail-over: " })];
+    let mut parts = vec![text(if event.planned { "Handover: " } else { "Failover: " })];
     parts.push(match event.sources {
         1 => Name(event.first_source.clone()),
         count => Text(format!("{} change sources", grouped(count))),
@@ -122,7 +122,7 @@ fn moved(event: &FailOver) -> Vec<Part> {
 
 fn taken(event: &TakeOver) -> Vec<Part> {
     let what = if event.builds { " took the builds of " } else { " took the claims of " };
-    let parts = [text("Take-over: "), Name(event.by.clone()), text(what), Name(event.from.clone())];
+    let parts = [text("Takeover: "), Name(event.by.clone()), text(what), Name(event.from.clone())];
     parts.into_iter().chain(event.took_ms.map(after_renewal).map(Text)).collect()
 }
 

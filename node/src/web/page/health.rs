@@ -151,9 +151,9 @@ impl NodeRow {
         let (state, tone) = match node.state {
             // Show "unknown": member states are derived from the leader's report, which this node does not have.
             State::NotReady if cluster.verdict == Verdict::Unspecified => ("unknown", "off"),
-            State::Sound => ("sound", "good"),
+            State::Sound => ("healthy", "good"),
             State::NotReady => ("not ready", "warn"),
-            State::Silent => ("silent", "bad"),
+            State::Silent => ("unreachable", "bad"),
         };
         let link_to = |other: &Member| {
             let link =

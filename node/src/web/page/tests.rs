@@ -215,16 +215,16 @@ fn a_healthy_cluster_is_shown_in_order() {
     let git = changesources::get(&site.state, "default", 1).unwrap().unwrap();
     let texts = [
         "Seen by n1 at 2023-11-14 22:13:20 UTC",
-        "Healthy at 2023-11-14 22:13:20 UTC One more node can fail. Leader n2 term 7 Voters sound 3 of 3",
+        "Healthy at 2023-11-14 22:13:20 UTC One more node can fail. Leader n2 term 7 Voters healthy 3 of 3",
         "No alarms Last backup 3 h ago",
         "1 of 2 owned",
         &format!("svn unowned git a {} b Masters", git.claimant.unwrap().token),
         "a alive 6.8 s left 1 change source b alive 6.8 s left nothing",
         "deploy make on pc for 3 min · fence",
         "· pid 9 cron on pc for 3 min · pid 9",
-        "n2 leader sound",
+        "n2 leader healthy",
         "to n3 n1 0.3 ms 0.3 ms n2",
-        "12 s ago Fail-over: 1,200 change sources went from b to a, 1.9 s after",
+        "12 s ago Failover: 1,200 change sources went from b to a, 1.9 s after",
         "in namespace ci",
     ];
     assert!(!site.says("", &texts).contains("The lists are"));
@@ -270,7 +270,7 @@ fn trouble_has_the_words_and_remedies_of_doctor() {
         "problem the leader cannot reach n3: refused start n3",
         "problem alarm n2: disk-low: 1 byte free disk space on n2; see holdfast help disk-full",
         "warning the cluster knows of no backup",
-        "n3 follower silent",
+        "n3 follower unreachable",
         "n1 0.3 ms failing 45 s",
     ];
     site.says("", &texts);
@@ -376,7 +376,7 @@ fn a_source_shows_its_standbys_and_its_last_failover() {
     let last = "12 s ago, from &#60;i&#62; took 1.9 s";
     site.says("", &[&format!("no standby {last} git a"), &format!("b {last} svn a"), "b Masters"]);
     site.events[0].namespace = "other".to_owned();
-    assert!(!site.says("", &[]).contains("Last fail-over"));
+    assert!(!site.says("", &[]).contains("Last failover"));
 }
 
 #[test]
