@@ -102,7 +102,7 @@ def parser() -> argparse.ArgumentParser:
 
     command("secrets", "make the site's secrets, once")
 
-    one = command("found", "bootstrap the cluster and the database on this machine, once")
+    one = command("found", "create the cluster and the database on this machine, once")
     source = one.add_mutually_exclusive_group(required=True)
     about = "the old master's state.sqlite, or a dump of pg_dump --format=custom"
     source.add_argument("history", nargs="?", type=Path, help=about)

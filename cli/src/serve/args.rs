@@ -17,7 +17,7 @@ Logging:
 #[derive(Debug, Default, Clone, Args)]
 #[command(after_help = LOG_HELP)]
 pub(crate) struct ServeArgs {
-    /// Configuration file (TOML); keys are the flag names with underscores; - reads stdin
+    /// Configuration file (TOML); holdfast config example lists its keys; - reads stdin
     #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Data directory of this node
@@ -46,7 +46,7 @@ pub(crate) struct ServeArgs {
     /// Id of this node [default: the id stored in the data directory, else chosen by the cluster]
     #[arg(long, env = "HOLDFAST_NODE_ID", value_name = "N")]
     pub(crate) node_id: Option<u64>,
-    /// Form a new cluster if the data directory is empty. For a service, run holdfast form once instead
+    /// Create a new cluster if the data directory is empty. For a service, run holdfast form once instead
     #[arg(long, conflicts_with = "join")]
     pub(crate) form: bool,
     /// Client endpoints of the cluster to join; a member uses them to check its cluster and find moved peers

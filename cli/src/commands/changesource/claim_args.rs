@@ -48,7 +48,8 @@ pub(crate) struct ClaimArgs {
     /// Shell line that exits with 0 while the command works; the owner runs it six times within --check-limit
     #[arg(long, help_heading = WITH_COMMAND, value_name = "LINE", value_parser = parse_check)]
     check: Option<String>,
-    /// After this long without a passed check, stop the command and give way; from 500ms to 24h [default: 60s]
+    /// After this long without a passed check, stop the command and release the change source; from 500ms to 24h
+    /// [default: 60s]
     #[arg(long, help_heading = WITH_COMMAND, value_name = "TIME")]
     #[arg(requires = "check", value_parser = parse_check_limit)]
     check_limit: Option<Duration>,

@@ -38,8 +38,8 @@ pub(crate) struct MoveArgs {
     /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
     master: String,
     /// How long the owner's command may take to stop before it is killed; added to --timeout. A bare number is seconds,
-    /// and 0 moves at once [default: half of --timeout; without that flag, a silent owner also gets the rest of its
-    /// lease, up to 60s]
+    /// and 0 moves at once [default: half of --timeout; without that flag, an unreachable owner also gets the rest of
+    /// its lease, up to 60s]
     #[arg(short, long, value_parser = parse_wait)]
     wait: Option<Duration>,
 }
