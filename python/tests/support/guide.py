@@ -162,7 +162,8 @@ class Guide:
     def _here(self, code: str) -> str:
         for page, here in self._endpoints.items():
             code = code.replace(page, here)
-        return re.sub(r"(?m)^holdfast up$", f"holdfast up --base-port {self._base_port}", code)
+        first_start = r"(?m)^holdfast up( --data-dir \S+)?$"
+        return re.sub(first_start, rf"\g<0> --base-port {self._base_port}", code)
 
     def _shell(self, block: Block) -> str:
         done = subprocess.run(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Output;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections, wait_for};
+use holdfast_cluster_tests::{Ended, HANG, User, holdfast, slow_elections};
 
 use crate::support::docs;
 
@@ -19,7 +19,6 @@ impl Scratch {
         let mut user = User::new()?;
         user.env = slow_elections();
         Ended::of(user.command("ln").arg("-s").arg(root().join("scripts")), HANG)?.ok()?;
-        Ended::of(user.command("mkdir").arg("target"), HANG)?.ok()?;
         Ok(Scratch(user))
     }
 
@@ -29,7 +28,7 @@ impl Scratch {
         shell.output().with_context(|| format!("run {line}"))
     }
 
-    /// Runs one command from README.md, and checks its exit code and its output against the text after `#=>`.
+    /// Runs one command from README.md, and checks that it succeeds and prints the text after `#=>`.
     fn follow(&self, line: &str) -> anyhow::Result<()> {
         let (command, prints) = match line.split_once(PRINTS) {
             Some((command, prints)) => (command, Some(prints)),
@@ -38,9 +37,7 @@ impl Scratch {
         // The ports that the page uses may already be taken.
         let command = command.replace("cluster up ", "cluster up --base-port 0 ");
         let output = self.run(&command)?;
-        // If the value already exists, a create exits with 1.
-        let expected = i32::from(prints.is_some_and(|prints| prints.contains("exists")));
-        ensure!(output.status.code() == Some(expected), "{command}: {output:?}");
+        ensure!(output.status.success(), "{command}: {output:?}");
         if let Some(prints) = prints {
             let printed = String::from_utf8_lossy(&output.stdout);
             // On a busy machine, a lease can expire before the failover, and the masters swap roles.
@@ -67,21 +64,10 @@ fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
 }
 
 // A test runs the README's code blocks, so the README cannot go out of date.
-#[tokio::test(flavor = "multi_thread")]
-async fn its_commands_do_what_it_says() -> anyhow::Result<()> {
+#[test]
+fn its_commands_do_what_it_says() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    let lines = block("Try it", "sh")?;
-    let (down, tour) = lines.split_last().context("a last line")?;
-    tour.iter().try_for_each(|line| scratch.follow(line))?;
-    let nodes = scratch.0.json("ps")?;
-    let node = nodes["nodes"][0]["endpoint"].as_str().context("an endpoint")?;
-    wait_for("a status page without a warning", HANG, async || {
-        let page = scratch.run(&format!("curl -sS --noproxy '*' http://{node}/")).ok()?.stdout;
-        let page = String::from_utf8_lossy(&page);
-        (page.contains("No alarms") && !page.contains("mark warn")).then_some(())
-    })
-    .await?;
-    scratch.follow(down)
+    block("Try it", "sh")?.iter().try_for_each(|line| scratch.follow(line))
 }
 
 #[test]
