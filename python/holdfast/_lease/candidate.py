@@ -14,11 +14,11 @@ import contextlib
 import logging
 import math
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine import arguments, boottime, task
 from holdfast._engine.life import Loss
+from holdfast._lease import gate as _gate
 from holdfast._lease import moves as _moves
 from holdfast._lease.rival import Rival
 from holdfast._lease.turn import Turn, notice_of
@@ -94,6 +94,8 @@ class Candidate:
         # Kept until the cluster has ended it: an outage ends a lease only for its holder.
         self._lease: LeaseHolder | None = None
         self._is_new = True
+        # Has a slot of the gate, until the candidate owns the change source or has to wait.
+        self._slot = contextlib.ExitStack()
         # The last known status, and until when it holds without news. They are replaced together.
         self._known = (StandbyStatus.CONNECTING, math.inf)
         self._outage: HoldfastError | None = None
@@ -124,7 +126,11 @@ class Candidate:
         while True:
             try:
                 await self.leave()
-                return await self._attempt()
+                gate = _gate.of(self._settings.context.engine.runtime)
+                await gate.enter()
+                with self._slot:
+                    self._slot.callback(gate.leave)
+                    return await self._attempt()
             except HoldfastError as error:
                 if not self._is_passing(error):
                     raise
@@ -168,9 +174,8 @@ class Candidate:
             self._doubt()
         await _moves.announce(lease, source)
         log.info("master %s stands by for %s", given.master, given.source)
-        queued = partial(self.note, StandbyStatus.STANDING_BY)
-        claim = await lease.guard(lease.claims.hold(source, queued))
-        queued()
+        claim = await lease.guard(lease.claims.hold(source, self._note_queued))
+        self.note(StandbyStatus.STANDING_BY)
         turn = self.turn = Turn(context, claim, given.master, given.on_overdue)
         await turn.begin()
         log.info("master %s owns %s (fence %d)", given.master, given.source, claim.fence.token)
@@ -195,6 +200,7 @@ class Candidate:
     async def _wait_for_name(self, context: Context, source: int, refusal: LeaseHeld) -> None:
         given = self._settings
         self.note(StandbyStatus.WAITING_FOR_NAME)
+        self._slot.close()
         if self._waits_for_name:
             log.info("master %s waits for its name, which another process has", given.master)
             # No lease tells of an outage here, so the calls must.
@@ -207,6 +213,10 @@ class Candidate:
             with contextlib.closing(Rival(context, refusal, given.ttl)) as rival:
                 if await rival.is_renewed():
                     raise refusal
+
+    def _note_queued(self) -> None:
+        self.note(StandbyStatus.STANDING_BY)
+        self._slot.close()
 
     def _doubt(self) -> None:
         """Keeps the status for a moment, so that a handover does not look like an outage."""

@@ -17,7 +17,7 @@ import pytest
 
 from holdfast import LimitReached, StaleFence, StandbyStatus, aio
 from holdfast._engine import task
-from holdfast._lease import background, rival
+from holdfast._lease import background, gate, rival
 from holdfast._lease import standby as _standby
 from holdfast.instance import Instance
 from holdfast.lease import LeaseHolder
@@ -235,6 +235,26 @@ def test_a_lease_that_is_granted_during_a_stop_is_closed(client, monkeypatch):
         wait_until(master._core._seeking.done, "it has stopped waiting")
         may_answer.tell(True)
     assert not has_lease(client)
+
+
+def test_masters_start_a_few_at_a_time_and_wait_without_a_slot(client, monkeypatch):
+    opened, may_open, open_lease = queue.SimpleQueue(), task.Signal(), LeaseHolder.open
+
+    async def open_slowly(context, name, *rest):
+        opened.put(name)
+        await may_open.wait()
+        return await open_lease(context, name, *rest)
+
+    monkeypatch.setattr(gate, "SLOTS", 1)
+    monkeypatch.setattr(LeaseHolder, "open", open_slowly)
+    masters = [client.standby("s", "a", ttl=NEVER).start(idle)]
+    assert opened.get(timeout=HANG) == "a"
+    masters += [client.standby("s", name, ttl=NEVER).start(idle) for name in "xabc"]
+    wait_until(lambda: len(gate.of(client.engine.runtime)._waiters) == 4, "the others wait")
+    masters[1].stop()
+    may_open.tell(True)
+    wanted = ["owner", "standing_by", "standing_by", "stopped", "waiting_for_name"]
+    wait_until(lambda: sorted(one.status for one in masters) == wanted, "all have started")
 
 
 @in_flavours(Asyncio, Twisted)

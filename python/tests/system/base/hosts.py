@@ -40,6 +40,7 @@ class Hosts(contextlib.ExitStack):
             **cluster.environment,
             "HOLDFAST_ENDPOINTS": cluster.text,
             "PYTHONPATH": os.pathsep.join([str(ROOT / "python"), str(HOSTED.parent)]),
+            "HOME": str(directory),  # gunicorn puts a socket there.
             **variables,
         }
         (directory / "steps").touch()
