@@ -3,4 +3,5 @@
 mod bad_input;
 mod headers;
 mod health;
+mod recipe;
 mod runtimes;
