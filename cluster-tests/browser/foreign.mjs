@@ -10,7 +10,11 @@ import * as site from "./site.mjs";
 
 // The browser resolves this name to loopback, as it would after DNS rebinding.
 export const NAME = "site.test";
-const QUERIES = { "/v1/lock": "?name=foreign&ttl=1h", "/v1/state": "?object=foreign&key=k" };
+const QUERIES = {
+  "/v1/claim": "?changesource=foreign&master=foreign&turn=0123456789abcdef&ttl=1h",
+  "/v1/lock": "?name=foreign&ttl=1h",
+  "/v1/state": "?object=foreign&key=k",
+};
 
 // Each route as [method, target], from the files that the routers are generated from or compared with.
 function routes() {

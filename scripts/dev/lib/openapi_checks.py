@@ -33,7 +33,7 @@ def is_within(value: object, least_ms: int, most_ms: int) -> bool:
 
 
 def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
-    """Replaces valid durations, so that no request waits and no lock expires during the run."""
+    """Replaces valid durations, so that no request waits and no lease expires during the run."""
     query = case.query if isinstance(case.query, dict) else {}
     if is_within(query.get("ttl"), 500, MILLIS["h"]):
         query["ttl"] = "1h"
@@ -56,7 +56,9 @@ def no_failure(context: Any, response: Any, case: Any) -> None:
 
 
 def nothing_changed(context: Any, response: Any, case: Any) -> None:
-    """Only a successful write may raise the revision."""
+    """Only a successful write may raise the revision, or a refused claim that says so."""
+    if case.path == "/v1/claim" and b'"applied":"unknown"' in response.content:
+        return
     if response.status_code >= 300 or case.method.upper() in ("GET", "HEAD", "OPTIONS"):
         assert revisions["before"] == revisions["after"], "the request has changed something"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import uuid
 from importlib import import_module
 from typing import Any, get_type_hints
 
@@ -11,17 +12,22 @@ CLIENT = import_module("generated").Client(sys.argv[1], raise_on_unexpected_stat
 
 
 def call(operation: str, status: int = 200, **arguments: object) -> Any:
-    """Makes a call whose arguments must have the declared types, and returns the parsed answer."""
+    """Makes a call like `respond`, and returns the parsed answer."""
+    return respond(operation, status, **arguments).parsed
+
+
+def respond(operation: str, status: int, **arguments: object) -> Any:
+    """Makes a call whose arguments must have the declared types, and returns the response."""
     function = import_module(f"generated.api.default.{operation}").sync_detailed
     types = get_type_hints(function)
     for name, value in arguments.items():
         assert types[name] is Any or isinstance(value, types[name]), f"{operation}: type of {name}"
     answer = function(client=CLIENT, **arguments)
     assert answer.status_code == status, f"{operation}: {answer}"
-    return answer.parsed
+    return answer
 
 
-def main() -> None:
+def use_a_lock() -> None:
     """Takes a lock, renews it, writes under its fence, reads every list, and releases the lock."""
     fence = call("take_lock", name="db", ttl="1h").fence
     grant = call("renew_lock", name="db", fence=fence)
@@ -40,5 +46,38 @@ def main() -> None:
     print("ok: a generated client takes, renews, writes under the fence and releases")
 
 
+def be_a_master() -> None:
+    """Claims a change source, writes under its fence, and hands it to a master that stands by."""
+    first: dict[str, Any] = {"changesource": "generated", "master": "b", "turn": str(uuid.uuid4())}
+    second = {**first, "master": "c", "turn": str(uuid.uuid4())}
+    fence = call("take_claim", **first, ttl="1h").fence
+    refusal = call("take_claim", 409, **second, ttl="1h", wait="10ms")
+    assert (refusal.code, refusal.owner, refusal.queued) == ("claimed", first["master"], True)
+    grant = call("renew_claim", **first, fence=fence)
+    assert (grant.fence, grant.ttl_ms, grant.release_within_ms) == (fence, 3_600_000, None)
+    key: dict[str, Any] = {"object_": "generated", "key": "last", "changesource": "generated"}
+    call("put_value", 201, **key, body=1, fence=fence)
+    assert call("release_claim", **first).released
+    assert int(call("take_claim", **second, ttl="1h", wait="1m").fence) > int(fence)
+    assert call("renew_claim", 409, **first, fence=fence).code == "lease-lost"
+    assert call("put_value", 409, **key, body=2, fence=fence).code == "stale-fence"
+    assert call("release_claim", **second).released
+    print("ok: a generated client stands by, claims, renews and releases")
+
+
+def update_an_absent_value() -> None:
+    """A rival creates the value between a 404 and the write, which must not overwrite it."""
+    key: dict[str, Any] = {"object_": "generated", "key": "counter"}
+    assert "ETag" not in respond("get_value", 404, **key).headers
+    call("put_value", 201, **key, body=10)
+    assert call("put_value", 412, **key, body=1, if_none_match="*").code == "precondition-failed"
+    read = respond("get_value", 200, **key)
+    call("put_value", **key, body=read.parsed + 1, if_match=read.headers["ETag"])
+    assert call("get_value", **key) == 11
+    print("ok: a generated client keeps a rival's value after a 404")
+
+
 if __name__ == "__main__":
-    main()
+    use_a_lock()
+    be_a_master()
+    update_an_absent_value()

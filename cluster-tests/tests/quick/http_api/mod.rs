@@ -1,6 +1,7 @@
 //! The HTTP API (`/v1`), and a caller that sends requests exactly as they are written.
 // guarantee: http-matches-openapi, no-cross-site-access
 
+pub(crate) mod claims;
 pub(crate) mod roles;
 mod schemas;
 mod values;

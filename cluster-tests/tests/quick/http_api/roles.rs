@@ -17,8 +17,8 @@ enum May {
 }
 
 /// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
-/// order. `FENCE` is a placeholder for a lock's fence.
-const REQUESTS: [(May, &str); 17] = [
+/// order. `FENCE` is a placeholder for the last fence.
+const REQUESTS: [(May, &str); 20] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
     (May::SeeCluster, "GET /v1/members"),
@@ -36,6 +36,12 @@ const REQUESTS: [(May, &str); 17] = [
     (May::Write, "POST /v1/lock?name=own&ttl=1h"),
     (May::Write, "POST /v1/lock/renew?name=own&fence=FENCE"),
     (May::Write, "DELETE /v1/lock?name=own&fence=FENCE"),
+    (May::Write, "POST /v1/claim?changesource=git&master=a&turn=0123456789abcdef&ttl=1h"),
+    (
+        May::Write,
+        "POST /v1/claim/renew?changesource=git&master=a&turn=0123456789abcdef&fence=FENCE",
+    ),
+    (May::Write, "DELETE /v1/claim?changesource=git&master=a&turn=0123456789abcdef"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]

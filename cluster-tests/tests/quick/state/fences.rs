@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: &[&str] = &[
 const COMMANDS_EXEMPT: &str = "get list dump watch follow export help drop import";
 pub(crate) const REQUESTS: &[&str] =
     &["PUT /v1/state old", "PUT /v1/state new If-None-Match: *", "DELETE /v1/state old"];
-const PATHS_EXEMPT: &[&str] = &["/v1/lock", "/v1/lock/renew"];
+const PATHS_EXEMPT: &[&str] = &["/v1/lock", "/v1/lock/renew", "/v1/claim", "/v1/claim/renew"];
 const STATE: &str = "set set_if create atomic_create create_exclusive update add append delete \
     set_fenced create_fenced add_fenced append_fenced delete_fenced";
 const STORE: &str = "usevar using set set_values prepare delete transact transact_with";

@@ -8,6 +8,7 @@ use holdfast_cluster_tests::{Cluster, Options};
 use super::{Caller, run};
 
 const KEY: &str = "/v1/state?object=o&key=k";
+const CLAIM: &str = "/v1/claim?changesource=s&master=m&turn=0123456789abcdef";
 const VALUE: &str = "\"<script>hidden</script>\"";
 
 /// Each line has the expected status and a request without headers. Every PUT is sent with a valid body.
@@ -59,6 +60,20 @@ const MISTAKES: &str = "\
     409 POST /v1/lock/renew?name=l&fence=1
     400 DELETE /v1/lock?name=l
     409 DELETE /v1/lock?name=l&fence=1
+    405 GET CLAIM
+    400 POST CLAIM
+    400 POST CLAIM&ttl=499ms
+    400 POST CLAIM&ttl=86401s
+    400 POST CLAIM&ttl=10s&wait=5001ms
+    400 POST CLAIM&ttl=10s&fence=1
+    400 POST /v1/claim?changesource=s&master=m&ttl=10s
+    400 POST /v1/claim?changesource=s&master=m&ttl=10s&turn=0123456789abcde
+    400 POST /v1/claim?changesource=s&master=m&ttl=10s&turn=LONGEST_TURNx
+    400 POST /v1/claim?changesource=s&master=LONG&ttl=10s&turn=0123456789abcdef
+    400 POST /v1/claim?master=m&ttl=10s&turn=0123456789abcdef
+    400 POST /v1/claim/renew?changesource=s&master=m&turn=0123456789abcdef
+    409 POST /v1/claim/renew?changesource=s&master=m&turn=LONGEST_TURN&fence=1
+    400 DELETE CLAIM&fence=1
     400 GET /v1/holder?lock=l
     503 GET /v1/holder?lock=l&label=a";
 
@@ -86,6 +101,7 @@ async fn bad_requests_are_refused_and_change_nothing() -> anyhow::Result<()> {
 fn mistakes(caller: &Caller) -> anyhow::Result<()> {
     for mistake in MISTAKES.lines() {
         let (status, line) = mistake.trim().split_once(' ').context("a status")?;
+        let line = line.replace("CLAIM", CLAIM).replace("LONGEST_TURN", &"x".repeat(64));
         let line = line.replace("KEY", KEY).replace("LONG", &"x".repeat(20_000));
         let body = if line.starts_with("PUT") { "1" } else { "" };
         caller.ask(&line, &[], body)?.refusal(status.parse()?).context(mistake)?;
@@ -109,6 +125,7 @@ fn mistakes(caller: &Caller) -> anyhow::Result<()> {
             .context(header.to_owned())?;
     }
     caller.ask("POST /v1/lock?name=l&ttl=1m", &[], "{\"wait\": \"1m\"}")?.refusal(400)?;
+    caller.ask(&format!("POST {CLAIM}&ttl=1m"), &["If-None-Match: *"], "")?.refusal(400)?;
     // A method override header is ignored.
     assert_eq!(
         caller.ask(&format!("GET {KEY}"), &["X-HTTP-Method-Override: DELETE"], "")?.body,

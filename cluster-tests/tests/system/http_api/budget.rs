@@ -20,6 +20,7 @@ use tonic::Code;
 use super::Caller;
 use super::crowd::{Crowd, request};
 use super::expect;
+use crate::quick::http_api::claims::{QUEUE, Turn};
 use crate::support::raw::refused;
 use crate::support::wire::{Answer, Wire};
 use crate::system::grpc::oversized::memory::{Cgroup, Peak};
@@ -199,6 +200,10 @@ impl Site {
         let refusals = Percentiles::of(ended.iter().map(|it| it.took));
         report("a crowd at 256 MiB, once it has arrived", format!("refusals {refusals}"));
         ensure!(refusals.worst() < bound(REFUSAL_MAX));
+        // A master cannot wait here either, but an owner needs no place.
+        let turn = Turn::new(&self.caller, "crowded", "crowded");
+        assert_eq!(turn.take(QUEUE)?.refusal(503)?, "overloaded");
+        turn.renew(turn.take("ttl=1h")?.fence()?)?.fence()?;
         Ok(())
     }
 

@@ -84,14 +84,18 @@ impl Error {
             .field("applied", "unknown".into())
     }
 
+    pub(super) fn outcome_unknown(cause: String) -> Error {
+        let (status, code, help) = translate("OUTCOME_UNKNOWN", Code::Unknown);
+        Error::new(status, (code, "OUTCOME_UNKNOWN"), cause, help)
+            .field("applied", "unknown".into())
+    }
+
     /// Turns a 503 error's "nothing was applied" into "outcome unknown". Use it after a request's first write.
     pub(super) fn after_a_write(self) -> Error {
         if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
             return self;
         }
-        let (status, code, help) = translate("OUTCOME_UNKNOWN", Code::Unknown);
-        Error::new(status, (code, "OUTCOME_UNKNOWN"), self.cause().to_owned(), help)
-            .field("applied", "unknown".into())
+        Error::outcome_unknown(self.cause().to_owned())
     }
 
     /// Adds or replaces a member of the JSON object.

@@ -144,6 +144,8 @@ def _make_copy(copy: Path, commit: str, old_paths: list[str]) -> None:
     archive = subprocess.check_output(["git", "archive", commit, *present])
     # New times, or cargo could mistake one release's tests for the other's.
     subprocess.run(["tar", "-xm", "-C", copy], input=archive, check=True)
+    # The old test of the HTTP guide compares this file with the one that the new server serves.
+    shutil.copy("docs/openapi.json", copy / "docs/openapi.json")
 
 
 def _keep_private_names(copy: Path, commit: str) -> None:
