@@ -1,4 +1,4 @@
-"""Masters in Rust, in each flavour of Python and in the shell, which log their steps to one file.
+"""Masters in Rust, each flavour of Python, the shell and Node, which log their steps to one file.
 
 Each master is named after its kind, and reaches the nodes through its own proxies.
 """
@@ -6,6 +6,7 @@ Each master is named after its kind, and reaches the nodes through its own proxi
 from __future__ import annotations
 
 import contextlib
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from tests.support.cluster import Cluster, wait_until
 from tests.support.proxy import Proxies, Proxy
 from tests.support.scale import HANG
 
-KINDS = ("blocking", "rust", "twisted", "shell", "asyncio")
+KINDS = ("blocking", "rust", "twisted", "shell", "asyncio", "http")
 SOURCE = "git-main"
 
 # It makes no write, which would hang during an outage until the shell is killed.
@@ -32,6 +33,19 @@ while [ -z "${stopping:-}" ]; do
 done
 """
 
+# This wraps the step of the example in the HTTP guide.
+_LOGGED_STEP = """
+import { appendFileSync } from "node:fs";
+
+async function loggedStep(fence) {
+  const line = (word) => `${word} http ${fence} ${Date.now() / 1000}\\n`;
+  const note = (word) => appendFileSync(process.argv[4], line(word));
+  note("begin");
+  await step(fence);
+  note("end");
+}
+"""
+
 
 class Line(NamedTuple):
     """The begin or the end of a step."""
@@ -40,6 +54,13 @@ class Line(NamedTuple):
     name: str
     token: int
     time: float
+
+
+def http_example() -> str:
+    """The master of the HTTP guide."""
+    guide = (ROOT / "docs/guides/http.md").read_text()
+    (program,) = re.findall(r"```js\n(.*?)```", guide, re.DOTALL)
+    return str(program)
 
 
 class MixedMasters(contextlib.ExitStack):
@@ -57,6 +78,7 @@ class MixedMasters(contextlib.ExitStack):
         self._directory = directory
         self._steps = directory / "steps"
         self._steps.touch()
+        self._http_environment = self._prepare_http()
 
     def start(self, name: str) -> None:
         environment = {
@@ -66,6 +88,8 @@ class MixedMasters(contextlib.ExitStack):
         }
         if self.cluster.credential:
             environment["HOLDFAST_CREDENTIAL"] = str(self.cluster.credential)
+        if name == "http":
+            environment.update(self._http_environment)
         with open(self._directory / f"{name}.log", "ab") as log:
             process = subprocess.Popen(self._command(name), env=environment, stdout=log, stderr=log)
         self.processes[name] = process
@@ -116,6 +140,34 @@ class MixedMasters(contextlib.ExitStack):
         if name == "shell":
             claim = ["changesource", "claim", SOURCE, "--as=shell", f"--ttl={self.ttl:g}s"]
             return [binary(), *claim, "--rejoin", "--", "sh", "-c", _SCRIPT, "sh", *work]
+        if name == "http":
+            return ["node", str(self._write_http_master()), SOURCE, name, str(self._steps)]
         python = [sys.executable, str(Path(__file__).with_name("stepper.py")), name]
         program = [library_user(), "master"] if name == "rust" else python
         return [*program, SOURCE, name, str(self.ttl), *work]
+
+    def _write_http_master(self) -> Path:
+        """Writes the master of the HTTP guide, with the times of this test, and logged steps."""
+        program = http_example()
+        for old, new in {
+            'ttl: "10s"': f'ttl: "{self.ttl:g}s"',
+            "sleep(500)": f"sleep({self.step * 1000})",
+            "await step(": "await loggedStep(",
+        }.items():
+            assert program.count(old) == 1, old
+            program = program.replace(old, new)
+        file = self._directory / "master.mjs"
+        file.write_text(program + _LOGGED_STEP)
+        return file
+
+    def _prepare_http(self) -> dict[str, str]:
+        """Returns the environment of the HTTP master. In a secured cluster, adds its credential."""
+        scheme = "https" if self.cluster.credential else "http"
+        urls = ",".join(f"{scheme}://{proxy.address}" for proxy in self.proxies["http"])
+        if not self.cluster.credential:
+            return {"URLS": urls}
+        file = self._directory / "http.curl"
+        self.cluster.run("clients", "add", "http", "--format=curl", f"--file={file}")
+        (token,) = re.findall(r'Bearer (.*)"', file.read_text())
+        ca = str(self._directory / "http.ca.pem")
+        return {"URLS": urls, "TOKEN": token, "NODE_EXTRA_CA_CERTS": ca}

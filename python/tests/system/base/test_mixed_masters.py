@@ -1,9 +1,12 @@
 """Masters of all kinds share a change source: no two steps overlap, and one always works again."""
 
-# guarantee: work-stops-first
+# guarantee: work-stops-first, http-masters
 
 from __future__ import annotations
 
+import os
+import shutil
+import socket
 import subprocess
 import time
 from collections import defaultdict
@@ -16,9 +19,11 @@ from tests.support.hidden import HiddenCluster
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, STALL, bound, is_timed, report, scale, summary
 from tests.support.secured import SecuredCluster
-from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters
+from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters, http_example
 
 TTL, STEP = scale((10.0, 1.5), (5.0, 0.3))
+
+pytestmark = pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 
 
 class OldCluster(HiddenCluster):
@@ -40,11 +45,11 @@ class Events:
         """The tokens of the turns that a move has ended."""
         self.terminated = set()
 
-    def start_without_a_cluster(self):
+    def start_without_a_cluster(self, names):
         self.cluster.kill()
-        for name in KINDS:
+        for name in names:
             self.masters.start(name)
-        for name in ("blocking", "asyncio", "twisted"):
+        for name in {"blocking", "asyncio", "twisted", "http"}.intersection(names):
             self.masters.until(lambda n=name: self.masters.output(n), "it logs the outage")
         self._bring_cluster_back(0)
 
@@ -123,10 +128,11 @@ def hand_overs(lines):
     ],
 )
 def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, request):
+    names = [name for name in KINDS if name != "http" or kind is not OldCluster]
     with run_cluster(3, QUICK_ELECTIONS, kind) as cluster:  # noqa: SIM117 - for Python 3.9
         with MixedMasters(cluster, tmp_path, TTL, STEP) as masters:
             events = Events(masters)
-            events.start_without_a_cluster()
+            events.start_without_a_cluster(names)
             faults = [
                 events.cut_off,
                 events.kill,
@@ -135,17 +141,24 @@ def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, reque
                 events.outage,
             ]
             for nth in range(rounds):
-                for name in KINDS:
+                for name in names:
                     events.move_to(name)
-                # In five rounds, each fault hits each kind of owner.
+                # In six rounds, each fault hits each kind of owner.
                 for place, fault in enumerate(faults, nth):
-                    events.move_to(KINDS[place % len(KINDS)])
+                    events.move_to(names[place % len(names)])
                     fault(masters.newest())
+            # The first round has no fault for the HTTP master.
+            for fault in {HiddenCluster: [events.cut_off], SecuredCluster: faults}.get(kind, []):
+                events.move_to("http")
+                fault(masters.newest())
             masters.wait_until_settled()
             counted = masters.client.state.object(SOURCE, "Poller").get("steps")
+            if "http" in names:
+                assert masters.client.state.object(SOURCE, "cli").get("last") == "http"
             lines = masters.lines()
 
-    assert 0 < counted <= sum(line.word == "begin" and line.name != "shell" for line in lines)
+    counting = [line for line in lines if line.name not in ("shell", "http")]
+    assert 0 < counted <= sum(line.word == "begin" for line in counting)
     for last, gap in hand_overs(lines):
         if last.token in events.moved and kind is OldCluster:
             events.delays["a forced move, ahead of the old turn's end by"].append(-gap)
@@ -160,3 +173,22 @@ def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, reque
         report(
             f"mixed masters, {request.node.callspec.id}: next turn after {event}", summary(delays)
         )
+
+
+def test_the_http_example_outlasts_connections_that_close_at_once(tmp_path):
+    """The first such `fetch` of Node 20 never ends, and does not keep the process alive."""
+    program = tmp_path / "master.mjs"
+    program.write_text(http_example())
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(HANG)
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        command, environment = ["node", program, SOURCE, "http"], {**os.environ, "URLS": url}
+        with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE) as master:
+            try:
+                for _ in range(3):
+                    server.accept()[0].close()
+                master.terminate()
+                assert url.encode() in master.communicate(timeout=HANG)[1]
+                assert master.returncode == 0
+            finally:
+                master.kill()
