@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
@@ -72,7 +73,7 @@ def train(binary: Path, scratch: Path) -> None:
     """Runs each step, on four clusters in turn."""
     clusters = [
         ("single", [one_node]),
-        ("plain", [reads_and_writes, other_workloads, watches, commands, http]),
+        ("plain", [reads_and_writes, other_workloads, watches, commands, http, http_masters]),
         ("large", [large_import, restarts, masters]),
         ("secured", [tls]),
     ]
@@ -175,6 +176,27 @@ def http(cluster: Cluster) -> None:
     endpoints = [node["endpoint"] for node in cluster.nodes()] * 3
     with ThreadPoolExecutor(len(endpoints)) as pool:
         list(pool.map(client, endpoints))
+
+
+def http_masters(cluster: Cluster) -> None:
+    """Takes turns at three change sources over HTTP, with a master for each source at each node."""
+    end = time.monotonic() + 3
+
+    def master(number: int, endpoint: str) -> None:
+        source = f"changesource=http-{number % 3}&timeout=1m"
+        with closing(HTTPConnection(endpoint, timeout=60)) as connection:
+            while time.monotonic() < end:
+                me = f"{source}&master=http-{number}&turn={uuid.uuid4()}"
+                fence = request(connection, "POST", f"/v1/claim?{me}&ttl=2m&wait=1m")
+                key = f"/v1/state?object=train&key=last&{source}&fence={fence}"
+                for _ in range(10):
+                    request(connection, "POST", f"/v1/claim/renew?{me}&fence={fence}")
+                request(connection, "PUT", key, body=str(number))
+                request(connection, "DELETE", f"/v1/claim?{me}")
+
+    endpoints = [node["endpoint"] for node in cluster.nodes() for _ in range(3)]
+    with ThreadPoolExecutor(len(endpoints)) as pool:
+        list(pool.map(master, range(len(endpoints)), endpoints))
 
 
 def large_import(cluster: Cluster) -> None:
