@@ -45,7 +45,8 @@ def names_in(pickled):
             return super().find_class(module, name)
 
     Reader(io.BytesIO(pickled)).load()
-    return names
+    # The others depend on the version of Python.
+    return {(module, name) for module, name in names if module.startswith("holdfast.")}
 
 
 def test_released_pickle_loads():
