@@ -121,6 +121,16 @@ async fn wait_at_the_limit_of_watches_is_refused_and_leaves_the_queue() -> Resul
 }
 
 #[tokio::test]
+async fn master_at_the_limit_of_watches_polls_and_stays_in_the_queue() -> Result<(), Error> {
+    let (node, _, holder) = start().await?;
+    node.on("watch", [node.refusal(Code::ResourceExhausted, "TOO_MANY_WATCHES")]);
+    let mut wait = Box::pin(holder.hold_claim_until_moved(SOURCE));
+    run_until(&mut wait, &node, "await_claim", 2).await;
+    assert!(node.seen("stop_awaiting").is_empty());
+    Ok(())
+}
+
+#[tokio::test]
 async fn wait_that_later_writes_have_passed_asks_again() -> Result<(), Error> {
     let (node, _, holder) = start().await?;
     node.on("await_claim", [node.refusal(Code::FailedPrecondition, "STALE_SEQ"), granted()]);

@@ -57,7 +57,9 @@ impl State {
     pub(super) fn grant(&mut self, seen: &Seen) -> Result<Replies, Status> {
         let header = None;
         let response = match seen.call {
-            "close_session" | "remove_member" | "stop_awaiting" | "watch" => Vec::new(),
+            "answer_moves" | "close_session" | "remove_member" | "stop_awaiting" | "watch" => {
+                Vec::new()
+            }
             "list_members" => {
                 let member = |client_endpoint| v1::Member { client_endpoint, ..Default::default() };
                 let members = self.members.iter().cloned().map(member).collect();

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, StandbyHandle, Turn};
-use holdfast_cluster_tests::{Cluster, HANG, Percentiles, bound, holder, millis, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, HANG, LONG_TTL, Percentiles, bound, holder, millis, report, scale, timed,
+};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -92,7 +94,9 @@ async fn start_time(client: &Client, count: u32) -> anyhow::Result<Duration> {
     let ((began, mut turns), before) = (mpsc::unbounded_channel(), thread_time()?);
     let masters = Vec::from_iter((0..count).map(|nth| {
         let (name, began) = (nth.to_string(), began.clone());
-        client.standby(&name, &name).spawn(move |turn| {
+        // Only an optimised client can renew so many short leases on one thread.
+        let ttl = timed(Duration::from_secs(10), LONG_TTL);
+        client.standby(&name, &name).ttl(ttl).spawn(move |turn| {
             let sent = began.send(turn.clone());
             async move {
                 turn.wait_stopping(Duration::MAX).await;

@@ -4,8 +4,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_client::Turn;
-use holdfast_cluster_tests::{Cluster, HANG, Options, Proxy};
+use holdfast_client::{StandbyStatus, Turn, WatchFilter, WatchOptions};
+use holdfast_cluster_tests::{Cluster, HANG, LONG_TTL, Options, Proxy, holder};
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
 
@@ -38,5 +38,45 @@ async fn write_outlasts_an_outage_of_half_the_session_up_to_the_longest_ttl() ->
     };
     let all = async { tokio::try_join!(master("long", 600), master("longest", 86_400), outage) };
     ensure!(timeout(HANG, all).await?? == (Some(true), Some(true), ()));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a thousand watches take minutes on a busy machine, so scripts/dev/full-size runs it"]
+async fn masters_without_a_watch_keep_their_places_and_take_their_turns() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (client, direct) = (cluster.client(), cluster.client());
+    let (sources, rival) = (direct.change_sources(), holder(&direct, "rival", LONG_TTL).await?);
+    let source = sources.find_id("source").await?;
+    let claim = rival.hold_claim(source).await?;
+    let filters = vec![WatchFilter::StoredObject(None)];
+    let mut watches = Vec::new();
+    let refusal = loop {
+        match client.watch(WatchOptions { filters: filters.clone(), from_revision: None }).await {
+            Ok(watch) => watches.push(watch),
+            Err(error) => break error,
+        }
+    };
+    ensure!(refusal.reason() == Some("TOO_MANY_WATCHES"), "{refusal}");
+
+    let work = async |turn: Turn| {
+        turn.wait_stopping(Duration::MAX).await;
+        anyhow::Ok(())
+    };
+    let first = client.standby("source", "a").ttl(LONG_TTL).spawn(work);
+    let queue = async || sources.waiting(source).await.ok()?.filter(|queue| !queue.is_empty());
+    let before = cluster.wait("a master waits", queue).await?;
+    let second = client.standby("source", "a").ttl(LONG_TTL).spawn(work);
+    // Long enough for both to be refused a watch more than once.
+    sleep(Duration::from_secs(3)).await;
+    ensure!(queue().await == Some(before) && first.last_error().is_none());
+
+    claim.release().await?;
+    for master in [first, second] {
+        let is_owner = async || (master.status() == StandbyStatus::Owner).then_some(());
+        cluster.wait("the next master works", is_owner).await?;
+        ensure!(master.last_error().is_none(), "{:?}", master.last_error());
+        master.stop().await;
+    }
     cluster.finish().await
 }
