@@ -83,14 +83,17 @@ impl Plan {
         }
         if seed >= SLOW {
             let slowness = Slowness::draw(plan.nodes, &mut random);
+            // The clients of all connectors need more bandwidth than a throttled link has.
+            let is_busy = !slowness.is_throttled && random.random_bool(0.1);
+            let is_loaded =
+                !is_busy && slowness.can_outrun_a_follower(plan.nodes) && random.random_bool(0.5);
             return Plan {
                 lasts: Duration::ZERO,
                 // The bounds of these runs are in true seconds, and for nearby nodes.
                 clocks_are_good: true,
                 round_trip_max: Duration::ZERO,
-                // The clients of all connectors need more bandwidth than a throttled link has.
-                is_busy: !slowness.is_throttled && random.random_bool(0.1),
-                slowness: Some(slowness),
+                is_busy,
+                slowness: Some(Slowness { is_loaded, ..slowness }),
                 ..plan
             };
         }

@@ -29,6 +29,8 @@ const SYNCS_MAX: u32 = 15;
 const OBSERVED_FOR: Duration = Duration::from_secs(15);
 /// The pause between two writes of a writer, and between two looks at the nodes.
 const STEP: Duration = Duration::from_millis(500);
+/// The pause between two writes of a steady load. It makes more entries than a slow follower can store one by one.
+const LOAD_STEP: Duration = Duration::from_millis(10);
 
 /// The lasting faults of a run.
 #[derive(Clone, Debug)]
@@ -43,6 +45,8 @@ pub struct Slowness {
     pub walled: BTreeSet<u64>,
     /// Whether all links are slow, and must carry one large write.
     pub is_throttled: bool,
+    /// Whether one more client writes small values in quick succession.
+    pub is_loaded: bool,
     /// What happens once the faults have begun.
     pub upset: Upset,
 }
@@ -78,8 +82,15 @@ impl Slowness {
             hung,
             walled,
             is_throttled: random.random_bool(0.2),
+            is_loaded: false,
             upset: [Nothing, HandOver, Kill, SwitchOff, Stall][random.random_range(0..5)],
         }
+    }
+
+    /// Whether a majority of the `nodes` is quick, so that it can leave a slow follower behind.
+    pub(crate) fn can_outrun_a_follower(&self, nodes: u64) -> bool {
+        let quick = nodes - self.slow.union(&self.hung).count() as u64;
+        quick > nodes / 2 && !self.slow.is_empty() && !self.sync.is_zero() && !self.is_throttled
     }
 
     /// Injects the faults, and records what clients see. On return, the faults still last.
@@ -90,7 +101,8 @@ impl Slowness {
         for node in world.ids().into_iter().chain([first % 3 + 1]) {
             sessions.push((node, open_session(world, first).await?));
         }
-        let (node, large) = sessions.pop().expect("the last one is for the large write");
+        let (node, extra) =
+            sessions.pop().expect("the last one is for the large write or the load");
         // Half of the upsets meet nodes that have not yet measured a slow sync.
         let mut moment = || Duration::from_secs_f64(random.random_range(-8.0..8.0_f64).max(0.0));
         let (before_upset, before_large, term) = (moment(), moment(), latest_term(world));
@@ -103,14 +115,16 @@ impl Slowness {
             sim::spawn(write(shared.clone(), node, session, ended));
         }
         sim::spawn(look(shared.clone(), ended));
-        if self.is_throttled {
+        if self.is_loaded {
+            sim::spawn(load(Arc::clone(world), extra, ended));
+        } else if self.is_throttled {
             let (world, bytes) = (Arc::clone(world), (TRANSFER * RATE).as_secs() as usize);
             sim::spawn(async move {
                 sim::sleep(before_large).await;
                 // The write only occupies the links, so its outcome does not matter.
                 drop(
                     world
-                        .write(world.leader().unwrap_or(node), request(Some(large), 1, bytes), STEP)
+                        .write(world.leader().unwrap_or(node), request(Some(extra), 1, bytes), STEP)
                         .await,
                 );
             });
@@ -198,6 +212,17 @@ async fn write(shared: Shared, node: u64, session: u64, ends: Duration) {
             record(&shared, |seen| seen.written.push(Written { node, sent, answered: sim::now() }));
         }
         sim::sleep(STEP).await;
+    }
+}
+
+/// Writes through whichever node leads.
+async fn load(world: Arc<World>, session: u64, ends: Duration) {
+    for seq in (1..).take_while(|_| sim::now() < ends) {
+        if let Some(leader) = world.leader() {
+            // The other writers show whether writes work.
+            drop(world.write(leader, request(Some(session), seq, 1), STEP).await);
+        }
+        sim::sleep(LOAD_STEP).await;
     }
 }
 

@@ -60,6 +60,8 @@ pub enum Plant {
     CommitWaitIgnored,
     /// Entries wait for a new connection, although the connection for small calls works.
     NothingBorrowed,
+    /// A leader sends each entry at once, however many appends a slow follower has yet to answer.
+    AppendsUnlimited,
 }
 
 thread_local! {

@@ -14,8 +14,6 @@ const STOPPED_AFTER: Duration = Duration::from_secs(10).saturating_add(LAG_MAX);
 const WORKING_AFTER: Duration = Duration::from_secs(10);
 /// Writes work if no acknowledgement is longer in coming: ten seconds, less the error of the nodes' measurement.
 const WRITE_MAX: Duration = Duration::from_secs(9);
-/// A follower takes about so many appends for each sync. With a longer backlog, it falls behind a quicker majority.
-const BEHIND_ENTRIES: u64 = 64;
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let Some(seen) = &history.under_slowness else { return Vec::new() };
@@ -66,12 +64,11 @@ fn is_an_entry_overdue(seen: &UnderSlowness, look: &Look) -> bool {
         .any(|it| long_before(seen, it).is_some_and(|old| old.logged > latest(it)))
 }
 
-/// Whether `node` has lately had a long backlog, or needed more than `WRITE_MAX` to apply a commit. Writes pass through a
-/// slow follower of a quick majority, but its reads wait, so it need not be ready.
+/// Whether `node` has lately needed more than `WRITE_MAX` to apply a commit. Writes pass through a slow follower of a
+/// quick majority, but its reads wait, so it need not be ready.
 fn has_lagged(seen: &UnderSlowness, node: u64, look: &Look) -> bool {
     lately(seen, look, WORKING_AFTER).any(|it| {
-        let due =
-            long_before(seen, it).map_or(0, latest).max(latest(it).saturating_sub(BEHIND_ENTRIES));
+        let due = long_before(seen, it).map_or(0, latest);
         it.applied.get(&node).is_some_and(|applied| *applied < due)
     })
 }

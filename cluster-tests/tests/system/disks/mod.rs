@@ -12,6 +12,7 @@ pub(crate) mod quota;
 mod reboot;
 mod salvage;
 mod slow_disk;
+mod slow_follower;
 mod space;
 mod stalled_follower;
 mod sync_count;
