@@ -10,6 +10,7 @@ pub mod namespaces;
 pub mod plugin;
 #[cfg(not(feature = "sim"))]
 pub mod schema;
+pub(crate) mod unready;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod withheld;
 pub mod words;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
-use crate::liveness::commit_wait::OVERDUE;
+use crate::monitoring::unready::Unready;
 use crate::runtime::{self, Instant};
 
 /// How long a health change must last before it is logged. Long enough that a normal election logs nothing.
@@ -86,7 +86,10 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     let quorum = (health.verdict() == Verdict::NoQuorum).then(|| {
         let voters = || health.members.iter().filter(|member| member.voter);
         let answering = voters().filter(|member| !is_silent(member)).count();
-        let overdue = voters().find_map(|member| member.problem.strip_prefix(OVERDUE));
+        let overdue = voters().find_map(|member| match Unready::parse(&member.problem)? {
+            Unready::Overdue(waited) => Some(waited),
+            Unready::Moved(_) => None,
+        });
         let why = overdue.unwrap_or("no leader has a majority");
         let cause = format!("{answering} of {} voters answer, and {why}", voters().count());
         (Trouble::NoQuorum, cause)
