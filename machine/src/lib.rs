@@ -57,6 +57,8 @@ pub use base::fault::Fault;
 pub use base::header::{Header, LogPosition};
 #[cfg(feature = "plant")]
 pub use base::plant;
+#[cfg(feature = "plant")]
+pub use base::rare::Case;
 pub use base::refusal::{Field, Reach, Refusal, RefusalKind};
 pub use base::rows::{Change, State};
 pub use base::thousands::grouped;

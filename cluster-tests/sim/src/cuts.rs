@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_machine::Case;
 use holdfast_node::sim::{self, World};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
@@ -76,11 +77,13 @@ impl Moment {
         [Moment::Calm, Moment::Recovery, Moment::Election, Moment::Join, Moment::Removal];
 }
 
-/// Cuts links, and records what clients see meanwhile. On return, the links are still cut.
+/// Cuts links, and records what clients see meanwhile. On return, the links are still cut. The `stalled` nodes were in
+/// a long sync when the earlier faults ended.
 pub(crate) async fn keep(
     cuts: &Cuts,
     plan: &Plan,
     shared: &Shared,
+    stalled: &BTreeSet<u64>,
     random: &mut SmallRng,
 ) -> Result<(), String> {
     let world = &shared.world;
@@ -92,7 +95,11 @@ pub(crate) async fn keep(
         Some(pattern) => pattern
             .cuts()
             .for_each(|(from, to)| cuts.loss.cut(world, nodes[from], nodes[to], random)),
-        None => cut_around(&majority(nodes, &voters, random), cuts.loss, world, random),
+        None => {
+            let majority = majority(nodes, &voters, random);
+            Case::SyncOutlastsFaults.meet_if(!majority.is_disjoint(stalled));
+            cut_around(&majority, cuts.loss, world, random);
+        }
     }
     // A narrow link shows only once a large message has blocked a connection, which then has to time out.
     let outage_max = outage_max(plan.round_trip_max) * if cuts.loss == Loss::All { 1 } else { 2 };

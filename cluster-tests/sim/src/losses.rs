@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_machine::Case;
 use holdfast_node::sim::{self, Away, Disk, World};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -49,7 +50,7 @@ impl<'a> Losses<'a> {
         if self.is_whole.load(Ordering::Relaxed)
             && let Some(stopped) = nodes.iter().find(has_stopped)
         {
-            self.plan.met("an older copy stops after it has caught up");
+            Case::CopyStopsAfterCatchingUp.meet();
             self.repair(*stopped, None, random);
         }
         let is_whole = self.is_whole.load(Ordering::Relaxed);
@@ -169,7 +170,7 @@ impl Repair {
                     return true;
                 }
                 if leader == id && !world.settled_voters(id).contains(&id) {
-                    self.plan.met("a new node leads before its change is complete");
+                    Case::NewNodeLeadsEarly.meet();
                 }
             }
             sim::sleep(LOOK_EVERY).await;

@@ -51,12 +51,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Prints that this run has met a rare case, for which a test keeps a seed. A change of the node changes all runs,
-    /// and these lines of a long run then name new seeds.
-    pub(crate) fn met(&self, case: &str) {
-        eprintln!("seed {} meets a rare case: {case}", self.seed);
-    }
-
     /// The plan for a seed: three to five nodes, with good or bad clocks.
     #[must_use]
     pub fn of(seed: u64, lasts: Duration) -> Plan {

@@ -1,12 +1,12 @@
 //! Runs one simulation: forms a cluster, runs clients under faults, ends the faults, and checks the history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_machine::{Command, Reply, changesources, stm, values};
+use holdfast_machine::{Case, Command, Reply, changesources, stm, values};
 use holdfast_node::sim::{self, Lead, World, plant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -23,6 +23,8 @@ const FORM_MAX: Duration = Duration::from_secs(30);
 const QUIET_MAX: Duration = Duration::from_secs(30);
 /// Nodes need this long to find each other only if several of their old addresses are silent.
 const LONG_SEARCH: Duration = Duration::from_secs(3);
+/// Only a fault makes a sync this long.
+const LONG_SYNC: Duration = Duration::from_millis(500);
 /// How often the simulation checks which nodes consider themselves the leader.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -33,6 +35,8 @@ pub struct Outcome {
     pub trace: u64,
     /// The violations found.
     pub violations: Vec<Violation>,
+    /// The rare cases that the run has met.
+    pub cases: BTreeSet<Case>,
     /// Statistics of the run.
     pub counts: Counts,
 }
@@ -105,7 +109,7 @@ pub fn run(plan: &Plan) -> Outcome {
     };
     plant::set(None);
     let counts = count(&history, simulated, events, faults.load(Ordering::Relaxed));
-    Outcome { trace, violations, counts }
+    Outcome { trace, violations, cases: Case::take_met(), counts }
 }
 
 fn count(history: &History, simulated: Duration, events: u64, faults: u64) -> Counts {
@@ -163,9 +167,11 @@ async fn form_and_run(
     }
     nemesis::run(plan, &shared, faults, random).await;
     if let Some(cuts) = &plan.cuts {
+        let stalled =
+            world.ids().into_iter().filter(|id| world.syncs_for(*id) >= LONG_SYNC).collect();
         end_faults(world).await;
         faults.fetch_add(1, Ordering::Relaxed);
-        cuts::keep(cuts, plan, &shared, random).await?;
+        cuts::keep(cuts, plan, &shared, &stalled, random).await?;
     }
     if let Some(slowness) = &plan.slowness {
         faults.fetch_add(1, Ordering::Relaxed);
@@ -307,7 +313,7 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
         }
     }
     if shared.recorder.lock().ended.has_old_addresses && sim::now() > healed + LONG_SEARCH {
-        plan.met(&format!("nodes with old addresses search for {:?}", sim::now() - healed));
+        Case::LongSearch.meet();
     }
     shared.recorder.lock().ended.wrote = Some(sim::now());
     // Run a little longer, so that every client sees a healthy cluster again.

@@ -13,6 +13,8 @@ pub(crate) mod operation;
 pub mod owners;
 #[cfg(feature = "plant")]
 pub mod plant;
+#[cfg(feature = "plant")]
+pub(crate) mod rare;
 pub(crate) mod refusal;
 pub(crate) mod removing;
 pub(crate) mod rows;

@@ -58,6 +58,8 @@ pub enum Plant {
     TimeoutsFixed,
     /// The verdict and readiness ignore how long an entry has waited for its commit.
     CommitWaitIgnored,
+    /// The wait for a commit starts again only when no entry waits, so steady writes on slow disks raise a false alarm.
+    CommitWaitAddsUp,
     /// Entries wait for a new connection, although the connection for small calls works.
     NothingBorrowed,
     /// A leader sends each entry at once, however many appends a slow follower has yet to answer.

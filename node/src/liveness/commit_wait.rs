@@ -23,6 +23,12 @@ impl CommitWait {
         if holdfast_machine::plant::is(holdfast_machine::plant::Plant::CommitWaitIgnored) {
             return Duration::ZERO;
         }
+        #[cfg(feature = "sim")]
+        let applied =
+            match holdfast_machine::plant::is(holdfast_machine::plant::Plant::CommitWaitAddsUp) {
+                true if applied < last => 0,
+                _ => applied,
+            };
         self.0.retain(|(led, index, _)| *led == term && *index > applied);
         if last > self.0.back().map_or(applied, |(_, index, _)| *index) {
             self.0.push_back((term, last, now));

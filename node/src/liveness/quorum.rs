@@ -159,6 +159,9 @@ impl View<'_> {
         let unexplained = self.those(|_, it| matches!(it, Progress::Stuck | Progress::Blocked));
         let alarmed = reports.iter().filter(|it| it.has_disk_alarm).map(|it| it.node).collect();
         useless.extend(unexplained.intersection(&alarmed));
+        #[cfg(feature = "sim")]
+        holdfast_machine::Case::AlarmBehindNarrowLink
+            .meet_if(!self.those(|_, it| it == Progress::Narrow).is_disjoint(&alarmed));
         let could_win = |report: &&Report| {
             let Some(&(Contact::Following, progress)) = self.members.get(&report.node) else {
                 return false;

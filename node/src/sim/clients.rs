@@ -4,11 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::{Event, Request, Response, State};
+use holdfast_machine::{Case, Event, Request, Response, State};
 use tokio::sync::mpsc;
 
 use super::links::Failure;
+use super::runtime::Clock;
 use super::world::{Process, World};
+use crate::liveness::timers::OUT_OF_TOUCH_MAX;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::node::Node;
 use crate::request::propose::WriteFailed;
@@ -199,7 +201,10 @@ async fn hand_out(node: Arc<Node>, mut watch: Watch, seen: mpsc::UnboundedSender
                 found.push(Seen::Through(run.through));
                 found
             }
-            Step::Idle if node.is_stale() => return,
+            Step::Idle if node.is_stale() => {
+                let is_silent = node.pace.silence() >= Some(OUT_OF_TOUCH_MAX);
+                return Case::SlowClockEndsWatch.meet_if(is_silent && Clock::current().is_slow());
+            }
             Step::Idle => vec![Seen::Through(watch.cursor())],
             Step::Compacted { oldest } => vec![Seen::Compacted { oldest }],
             Step::Stopping => return,
