@@ -1,7 +1,7 @@
 //! Decides whether a leader can commit, and whether it must give way to a connected majority.
 //!
 //! The leader judges each member twice: whether it answers ([`Contact`]), and whether the entries that it lacks move
-//! towards it ([`Progress`]). A member counts for commits only while both hold.
+//! towards it ([`Flow`]). A member counts for commits only while both hold.
 //!
 //! A voter refuses all candidates while it hears a leader, even one that has lost its quorum (openraft's issue 2080).
 //! Such a leader therefore *pauses* the heartbeats to each follower that reports working links to a majority. The
@@ -32,7 +32,7 @@ pub(crate) enum Contact {
 
 /// How the leader's entries move towards a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum Flow {
     /// It has all entries, or they have advanced lately.
     Moving,
     /// They stand still, but another leader would do no better: the link shows no fault, or the last leader failed too.
@@ -53,7 +53,7 @@ pub(crate) struct Answers {
     pub(crate) is_paused: bool,
 }
 
-/// The facts from which a member's [`Progress`] follows.
+/// The facts from which a member's [`Flow`] follows.
 #[derive(Default)]
 pub(crate) struct Transfer {
     /// The time since the entries last advanced; zero if the member has all.
@@ -83,7 +83,7 @@ pub(crate) struct View<'a> {
     pub(crate) term: u64,
     /// One set of voters, or two during a change.
     pub(crate) voters: &'a [BTreeSet<u64>],
-    pub(crate) members: BTreeMap<u64, (Contact, Progress)>,
+    pub(crate) members: BTreeMap<u64, (Contact, Flow)>,
 }
 
 /// What the leader concludes from a [`View`].
@@ -109,65 +109,64 @@ impl Answers {
 }
 
 impl Transfer {
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn flow(&self) -> Flow {
         let Transfer { standstill, has_failed, is_narrow, follows_failure } = *self;
         let is_long = standstill >= STANDSTILL_MAX;
         let is_broken = has_failed && standstill >= KNOWN_FAULT_STANDSTILL_MAX;
         // A proxy accepts the bytes that it cannot pass on, so on a narrow link a transfer may take long to fail.
         if is_narrow && (is_long || is_broken) {
-            Progress::Narrow
+            Flow::Narrow
         } else if is_long && has_failed {
-            Progress::Blocked
+            Flow::Blocked
         } else if is_long || (is_broken && follows_failure) {
-            Progress::Stuck
+            Flow::Stuck
         } else {
-            Progress::Moving
+            Flow::Moving
         }
     }
 }
 
-impl Progress {
+impl Flow {
     /// Whether another leader might do better.
     fn has_failed(self) -> bool {
-        matches!(self, Progress::Blocked | Progress::Narrow)
+        matches!(self, Flow::Blocked | Flow::Narrow)
     }
 }
 
 impl View<'_> {
     /// Asks for the members' reports only if the leader has no quorum.
     pub(crate) fn decide(&self, reports: impl FnOnce() -> Vec<Report>) -> Decision {
-        let is_served = self
-            .is_quorum(&self.those(|contact, progress| {
-                contact == Contact::Following && !progress.has_failed()
-            }));
+        let is_served = self.is_quorum(
+            &self.those(|contact, flow| contact == Contact::Following && !flow.has_failed()),
+        );
         let paused = if is_served { BTreeSet::new() } else { self.held_back(&reports()) };
-        let storing = self.those(|contact, progress| {
-            !matches!(contact, Contact::Hung | Contact::Lost) && progress == Progress::Moving
+        let storing = self.those(|contact, flow| {
+            !matches!(contact, Contact::Hung | Contact::Lost) && flow == Flow::Moving
         });
         Decision { can_commit: paused.is_empty() && self.is_quorum(&storing), paused }
     }
 
     /// The members towards which entries have stood still for too long.
     pub(crate) fn standing_still(&self) -> BTreeSet<u64> {
-        self.those(|_, progress| progress != Progress::Moving)
+        self.those(|_, flow| flow != Flow::Moving)
     }
 
     /// The followers that this leader's heartbeats keep from an election that could succeed.
     fn held_back(&self, reports: &[Report]) -> BTreeSet<u64> {
         let mut useless = self.those(|contact, _| matches!(contact, Contact::Busy | Contact::Hung));
         // An alarm outlasts the disk's fault, so it counts only where nothing else explains the standstill.
-        let unexplained = self.those(|_, it| matches!(it, Progress::Stuck | Progress::Blocked));
+        let unexplained = self.those(|_, it| matches!(it, Flow::Stuck | Flow::Blocked));
         let alarmed = reports.iter().filter(|it| it.has_disk_alarm).map(|it| it.node).collect();
         useless.extend(unexplained.intersection(&alarmed));
         #[cfg(feature = "sim")]
         holdfast_machine::Case::AlarmBehindNarrowLink
-            .meet_if(!self.those(|_, it| it == Progress::Narrow).is_disjoint(&alarmed));
+            .meet_if(!self.those(|_, it| it == Flow::Narrow).is_disjoint(&alarmed));
         let could_win = |report: &&Report| {
-            let Some(&(Contact::Following, progress)) = self.members.get(&report.node) else {
+            let Some(&(Contact::Following, flow)) = self.members.get(&report.node) else {
                 return false;
             };
             let mut votes = &(&report.reaches | &[report.node].into()) - &useless;
-            if progress.has_failed() {
+            if flow.has_failed() {
                 // This leader would not vote for a member that lacks its entries.
                 votes.remove(&self.leader);
             }
@@ -177,7 +176,7 @@ impl View<'_> {
         reports.iter().filter(could_win).map(|report| report.node).collect()
     }
 
-    fn those(&self, is_so: impl Fn(Contact, Progress) -> bool) -> BTreeSet<u64> {
+    fn those(&self, is_so: impl Fn(Contact, Flow) -> bool) -> BTreeSet<u64> {
         let members = self.members.iter();
         members.filter(|(_, state)| is_so(state.0, state.1)).map(|(id, _)| *id).collect()
     }

@@ -1,7 +1,7 @@
 //! Runs the golden scripts in `scenarios`. n1 leads in term 7, and all times are in milliseconds.
 //!
 //! - `voters ID...` starts a cluster in which all is well, and `joint ID...` adds a second set of voters.
-//! - `member ID FACT...` says how a member answers the leader, and shows its contact and progress.
+//! - `member ID FACT...` says how a member answers the leader, and shows its contact and flow.
 //! - `report ID FACT...` says what it reports.
 //! - `decide` shows what the leader concludes, and tells the followers. So does `tell`, for any leader.
 //! - `ready FACT...` shows the readiness of a node with those findings.
@@ -14,7 +14,7 @@ use std::time::Duration;
 use goldenscript::{ArgumentConsumer, Command, Context};
 
 use super::outlook::Outlook;
-use super::quorum::{Answers, Contact, Decision, Progress, Report, Transfer, View};
+use super::quorum::{Answers, Contact, Decision, Flow, Report, Transfer, View};
 use super::readiness::{Facts, Follower};
 use crate::runtime;
 
@@ -26,7 +26,7 @@ const TERM: u64 = 7;
 #[derive(Default)]
 struct Scenario {
     voters: Vec<BTreeSet<u64>>,
-    members: BTreeMap<u64, (Contact, Progress)>,
+    members: BTreeMap<u64, (Contact, Flow)>,
     reports: Vec<Report>,
     outlook: Outlook,
 }
@@ -88,7 +88,7 @@ impl goldenscript::Runner for Scenario {
 
 impl Scenario {
     fn add_voters(&mut self, ids: BTreeSet<u64>) -> String {
-        self.members.extend(ids.iter().map(|id| (*id, (Contact::Following, Progress::Moving))));
+        self.members.extend(ids.iter().map(|id| (*id, (Contact::Following, Flow::Moving))));
         self.voters.push(ids);
         String::new()
     }
@@ -107,7 +107,7 @@ impl Scenario {
             is_narrow: args.has("narrow"),
             follows_failure: args.has("after-failure"),
         };
-        let (ids, state) = (args.ids(), (answers.contact(), transfer.progress()));
+        let (ids, state) = (args.ids(), (answers.contact(), transfer.flow()));
         self.members.extend(ids.iter().map(|id| (*id, state)));
         Ok(format!("{}: {:?}, {:?}", names(&ids), state.0, state.1))
     }

@@ -1,6 +1,6 @@
 //! The times by which nodes judge each other, and how they depend on each other.
 //!
-//! They are for nearby nodes. Most callers add the measured round trips (`raft::roster::distances`).
+//! They are for nearby nodes. Most callers add the measured round trips (`raft::tracker::links`).
 //! How often a task looks at its own node is no such time, and stays with the task.
 
 use std::time::Duration;

@@ -3,12 +3,12 @@
 pub(crate) mod codec;
 pub(crate) mod convert;
 pub(crate) mod history;
-pub(crate) mod meter;
 pub(crate) mod network;
 pub(crate) mod peer;
 pub(crate) mod replication;
 pub(crate) mod roster;
 pub(crate) mod storage;
+pub(crate) mod tracker;
 pub(crate) mod types;
 
 /// The handle to this node's running openraft instance.

@@ -22,7 +22,7 @@ use crate::liveness::timers::RESTART_EVERY;
 use crate::monitoring::words::millis;
 use crate::raft::network::{ForwardStream, Link, Peers};
 use crate::raft::peer::PeerError;
-use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::runtime::{self, Instant, watch};
 
 /// Limits on the forwarded requests that await an answer. Further requests are refused as overloaded. The byte limit is
@@ -227,7 +227,7 @@ async fn open(peers: &Peers, leader: u64, first: &[u8]) -> Result<OpenStream, St
 
 async fn open_on(peers: &Peers, leader: u64, link: Link) -> Result<OpenStream, String> {
     let (requests, on_stream) = mpsc::channel(ON_STREAM_MAX);
-    let deadline = peers.roster().distances.deadline(leader, OPEN_MAX, DIAL_TRIPS + 1);
+    let deadline = peers.tracker().links.deadline(leader, OPEN_MAX, DIAL_TRIPS + 1);
     let answers = link.forward(on_stream, deadline).await.map_err(|error| error.to_string())?;
     Ok(OpenStream { leader, requests, answers, owed: BTreeMap::new() })
 }

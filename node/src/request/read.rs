@@ -23,8 +23,8 @@ use super::leadership::{Lead, Leader};
 use crate::liveness::timers::COMMIT_WAIT_MAX;
 use crate::raft::Raft;
 use crate::raft::network::Peers;
-use crate::raft::roster::Roster;
 use crate::raft::storage::applied::Applied;
+use crate::raft::tracker::Tracker;
 use crate::runtime::{self, Instant, watch};
 
 /// Maximum number of waiting reads. Further reads are refused as overloaded.
@@ -73,8 +73,8 @@ impl Reads {
         clients: runtime::Spawner,
     ) -> Reads {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let (applied, roster) = (Arc::clone(applied), Arc::clone(peers.roster()));
-        let confirmer = Confirmer { raft: raft.clone(), applied, roster };
+        let (applied, tracker) = (Arc::clone(applied), Arc::clone(peers.tracker()));
+        let confirmer = Confirmer { raft: raft.clone(), applied, tracker };
         let rounds = rounds(confirmer.clone(), lead.clone(), peers.clone(), waiting);
         tasks.keep(clients(Box::pin(rounds)));
         Reads { confirmer, queue }
@@ -120,7 +120,7 @@ impl Reads {
 struct Confirmer {
     raft: Raft,
     applied: Arc<Applied>,
-    roster: Arc<Roster>,
+    tracker: Arc<Tracker>,
 }
 
 async fn rounds(
@@ -168,7 +168,7 @@ async fn rounds(
 
 impl Confirmer {
     fn round_max(&self) -> Duration {
-        self.roster.distances.patience_for_any(ROUND_MAX, ROUND_TRIPS)
+        self.tracker.links.patience_for_any(ROUND_MAX, ROUND_TRIPS)
     }
 
     async fn read_index(&self, deadline: Instant) -> Option<u64> {
@@ -184,8 +184,8 @@ impl Confirmer {
             let term = read.committed_leader_id().term;
             let membership =
                 Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
-            let (own, voters) = (self.roster.own().node_id, membership.membership());
-            self.roster.followed.after(began, term, own, voters.get_joint_config()).await;
+            let (own, voters) = (*self.raft.node_id(), membership.membership());
+            self.tracker.read_index.after(began, term, own, voters.get_joint_config()).await;
             Some(read.index())
         };
         runtime::until(deadline, confirmed).await?

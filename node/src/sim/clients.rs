@@ -202,7 +202,7 @@ async fn hand_out(node: Arc<Node>, mut watch: Watch, seen: mpsc::UnboundedSender
                 found
             }
             Step::Idle if node.is_stale() => {
-                let is_silent = node.pace.silence() >= Some(OUT_OF_TOUCH_MAX);
+                let is_silent = node.leader_silence() >= Some(OUT_OF_TOUCH_MAX);
                 return Case::SlowClockEndsWatch.meet_if(is_silent && Clock::current().is_slow());
             }
             Step::Idle => vec![Seen::Through(watch.cursor())],

@@ -4,7 +4,7 @@
 //! to *hang*. It then counts as *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in
 //! favour of a voter with a healthy disk. The leader's own Raft instance may already be blocked on the disk, so the
 //! leader does not rely on it. Instead, it lets calls wait, and follows the next leader that it hears from (see
-//! [`Pace`]).
+//! [`LeaderContact`]).
 //!
 //! Invariants:
 //! - Leadership moves only if the followers with healthy disks make up a majority of all voters. Only such a majority
@@ -15,7 +15,7 @@
 //! - A follower does not answer its leader while its log hangs. So no leader, of any release, counts it as sound, makes
 //!   it the successor, or relies on it when it removes another voter. A log that is steadily slow does not hang.
 //!
-//! [`Pace`]: crate::runtime::Pace
+//! [`LeaderContact`]: crate::raft::tracker::leader_contact::LeaderContact
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +55,7 @@ const SLOWER_TIMES: u32 = 4;
 
 /// Asks the other voters about their disks. Voters that do not answer are omitted.
 pub(super) async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
-    let deadline =
-        |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
+    let deadline = |voter| runtime::now() + ANSWER_MAX + node.peers.tracker().links.trips(voter, 2);
     let own = node.peers.own().node_id;
     let others = node.raft.voter_ids().filter(|voter| *voter != own);
     let asked = others.map(|voter| async move {
@@ -163,7 +162,7 @@ async fn hand_over(node: &Node, term: u64, hung: Duration) -> bool {
         return false;
     };
     let mut lead = node.lead.clone();
-    node.pace.resign(term);
+    node.peers.tracker().leader_contact.resign(term);
     let taken_over = async {
         node.transfer_lead(term, heir).await;
         lead.wait_for(|lead| matches!(lead.leader, Leader::Other(_))).await.is_ok()
@@ -171,7 +170,7 @@ async fn hand_over(node: &Node, term: u64, hung: Duration) -> bool {
     if runtime::until(node.hand_over_deadline(TAKE_OVER_MAX), taken_over).await == Some(true) {
         tracing::warn!("the disk of this node hangs; handed over the lead");
     } else {
-        node.pace.fall_silent(term);
+        node.peers.tracker().leader_contact.fall_silent(term);
         tracing::warn!(
             "the disk of this node hangs, and n{heir} did not take over; others will elect"
         );

@@ -68,7 +68,7 @@ async fn collect(node: &Node) -> Option<(u64, [u8; 32], Digests)> {
     for (index, own) in node.applied.digests().into_iter().rev().take(4) {
         let mut others = Digests::new();
         for voter in voters.iter().copied().filter(|voter| *voter != own_id) {
-            let deadline = node.peers.roster().distances.deadline(voter, ANSWER_MAX, 1);
+            let deadline = node.peers.tracker().links.deadline(voter, ANSWER_MAX, 1);
             let Ok(answer) = node.peers.digest(voter, index, deadline).await else { continue };
             if let Some(digest) = answer.digest.filter(|_| answer.version == DIGEST_VERSION) {
                 others.insert(voter, digest.to_vec());

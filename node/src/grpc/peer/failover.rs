@@ -85,7 +85,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if node.raft.handle_transfer_leader(release).await.is_err() {
         return;
     }
-    node.peers.roster().candidacy.leader_ended();
+    node.peers.tracker().candidacy.leader_ended();
     let own = node.peers.own().node_id;
     let mut heirs = membership.membership().voter_ids().filter(|voter| *voter != leader);
     let Some(place) = heirs.position(|voter| voter == own) else { return };
@@ -108,7 +108,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
 /// address, so an answer from a different node does not prove that the leader has exited.
 async fn has_ended(node: &Node, leader: u64, nonce: u64) -> bool {
     let deadline =
-        runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(leader, 2).min(FAR_MAX);
+        runtime::now() + ANSWER_MAX + node.peers.tracker().links.trips(leader, 2).min(FAR_MAX);
     let endpoints = node.peers.roster().endpoints(leader);
     for endpoint in &endpoints {
         match node.peers.ask_who(endpoint, deadline).await {

@@ -15,7 +15,7 @@ use holdfast_proto::peer;
 use tokio::sync::oneshot;
 
 use crate::monitoring::alarm::COPY_DAMAGED;
-use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
@@ -77,7 +77,7 @@ pub(crate) fn body(node: &Arc<Node>, hash: Hash) -> io::Result<Arc<[u8]>> {
 async fn fetch(node: &Node, hash: Hash) -> Option<(u64, Arc<[u8]>)> {
     let (roster, own) = (node.peers.roster(), node.peers.own().node_id);
     for member in roster.members().into_keys().filter(|member| *member != own) {
-        let patience = roster.distances.patience(member, FETCH_MAX, DIAL_TRIPS);
+        let patience = node.peers.tracker().links.patience(member, FETCH_MAX, DIAL_TRIPS);
         match node.peers.body(member, &hash.0, patience).await {
             Ok(Some(body)) if Hash::of(&body) == hash => return Some((member, Arc::from(&*body))),
             Ok(_) => tracing::debug!("n{member} has no intact copy of body {hash}"),

@@ -37,8 +37,8 @@ fn count_received(gate: &Gate, request: Request) -> Request {
     let meter = || {
         TRANSFERS.iter().find(|call| request.uri().path().ends_with(*call))?;
         let sender = request.headers().get(keys::NODE)?.to_str().ok()?.parse().ok()?;
-        let roster = gate.peers()?.roster();
-        roster.member(sender).map(|_| roster.followed.meter(sender))
+        let peers = gate.peers()?;
+        peers.roster().member(sender).map(|_| peers.tracker().progress.meter(sender))
     };
     let Some(meter) = meter() else { return request };
     request.map(|body| {

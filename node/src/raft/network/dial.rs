@@ -15,8 +15,8 @@ use tonic::transport::Endpoint;
 
 use super::{STEP_MAX, deepest_cause, socket, transfer};
 use crate::liveness::timers::{PING_EVERY, PING_MAX};
-use crate::raft::meter::Meter;
 use crate::raft::roster::Roster;
+use crate::raft::tracker::meter::Meter;
 use crate::runtime;
 use crate::security::{Security, certificates};
 

@@ -11,9 +11,10 @@ use tonic::{Code, Status};
 
 use super::connection::{self, Link, Rpc};
 use super::{Dialer, STEP_MAX};
-use crate::raft::meter::Meter;
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
+use crate::raft::tracker::Tracker;
+use crate::raft::tracker::meter::Meter;
 use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 
@@ -25,17 +26,22 @@ const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub(crate) struct Peers {
     roster: Arc<Roster>,
+    tracker: Arc<Tracker>,
     dialer: Dialer,
     links: Arc<Mutex<BTreeMap<u64, Link>>>,
 }
 
 impl Peers {
     pub(crate) fn new(roster: Roster, dialer: Dialer) -> Peers {
-        Peers { roster: Arc::new(roster), dialer, links: Arc::default() }
+        Peers { roster: Arc::new(roster), tracker: Arc::default(), dialer, links: Arc::default() }
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
         &self.roster
+    }
+
+    pub(crate) fn tracker(&self) -> &Arc<Tracker> {
+        &self.tracker
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
@@ -52,12 +58,12 @@ impl Peers {
 
     /// Creates a link to a member. Unlike the link from `shared_link`, this one has a dedicated connection.
     pub(crate) fn link(&self, to: u64) -> Link {
-        Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
+        Link::new(to, Arc::clone(&self.roster), Arc::clone(&self.tracker), self.dialer.clone())
     }
 
     /// Creates a link for large messages, which borrows the shared link's connection while it cannot connect.
     pub(crate) fn transfer_link(&self, to: u64) -> Link {
-        self.link(to).metered(self.roster.followed.meter(to)).with_spare(self.shared_link(to))
+        self.link(to).metered(self.tracker.progress.meter(to)).with_spare(self.shared_link(to))
     }
 
     /// The link that all small calls to a member share, including votes. openraft asks for a new client at each
@@ -150,7 +156,7 @@ impl Peers {
         let sent = runtime::now();
         let send = async |mut rpc: Rpc, request| rpc.report(request).await;
         // A large answer that is lost would block the heartbeats on this connection.
-        let own_only = !self.roster.distances.is_wide(node);
+        let own_only = !self.tracker.links.is_wide(node);
         match link.call(peer::ReportRequest { own_only, ..Default::default() }, send).await {
             Ok(reports) => Ok((reports, sent.elapsed())),
             Err(status) if status.code() == Code::Unimplemented => {

@@ -16,7 +16,7 @@ use socket2::{SockRef, Socket};
 use tokio::net::TcpStream;
 
 use crate::liveness::timers::{BUFFERED_AFTER, TRANSFER_SILENCE_MAX, UNACKNOWLEDGED_MAX};
-use crate::raft::meter::Meter;
+use crate::raft::tracker::meter::Meter;
 use crate::runtime::{self, Instant, locked};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -8,6 +8,5 @@ mod entries;
 pub(crate) mod heartbeats;
 pub(crate) mod inbox;
 pub(crate) mod lag;
-pub(crate) mod notices;
 pub(crate) mod outbox;
 pub(crate) mod transfers;

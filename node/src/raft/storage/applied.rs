@@ -16,7 +16,7 @@ use holdfast_machine::{Change, State};
 
 use crate::raft::history::watchers::{Filter, Marked, Watcher};
 use crate::raft::history::{History, Run};
-use crate::raft::replication::notices::Interest;
+use crate::raft::tracker::notices::Interest;
 use crate::runtime::{self, locked, watch};
 use crate::store::{Pin, Pins};
 

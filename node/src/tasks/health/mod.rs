@@ -37,9 +37,9 @@ impl Node {
 
     /// Computes the cluster's health from new reports. If a node does not answer in time, uses its previous report.
     pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
-        let distances = &self.peers.roster().distances;
+        let links = &self.peers.tracker().links;
         let ask = async |id| {
-            let patience = FRESH_MAX + distances.trips(id, 2);
+            let patience = FRESH_MAX + links.trips(id, 2);
             let asked = survey::ask(self, id);
             let is_late =
                 crate::runtime::until(crate::runtime::now() + patience, asked).await.is_none();
@@ -69,7 +69,7 @@ impl Node {
     fn judge(&self, own: v1::NodeReport) -> v1::ClusterHealth {
         let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
         let members: Vec<u64> = membership.nodes().map(|(id, _)| *id).collect();
-        let (own_id, mut reports) = (own.node_id, self.reports.all(&self.peers.roster().distances));
+        let (own_id, mut reports) = (own.node_id, self.peers.tracker().recent_reports());
         reports.insert(own_id, own);
         let voters = membership.membership().get_joint_config();
         verdict::Facts { own: own_id, members: &members, voters, reports: &reports }.judge()

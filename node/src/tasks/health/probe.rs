@@ -20,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use holdfast_machine::plant::{self, Plant};
 
 use crate::raft::network::{Link, Peers};
-use crate::raft::roster::distances::{DIAL_TRIPS, Width};
+use crate::raft::tracker::links::{DIAL_TRIPS, Width};
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -56,10 +56,10 @@ pub(crate) async fn probe_links(node: Arc<Node>) {
 }
 
 fn is_due(node: &Node, id: u64) -> bool {
-    let (roster, term) = (node.peers.roster(), node.lead.borrow().term);
-    roster.distances.has_answered_within(id, ANSWERED_WITHIN)
-        && (!is_busy(node, id) || roster.distances.is_narrow(id))
-        && (!roster.distances.is_wide(id) || roster.followed.standstill(id, term) >= LOOK_EVERY)
+    let (tracker, term) = (node.peers.tracker(), node.lead.borrow().term);
+    tracker.links.has_answered_within(id, ANSWERED_WITHIN)
+        && (!is_busy(node, id) || tracker.links.is_narrow(id))
+        && (!tracker.links.is_wide(id) || tracker.progress.standstill(id, term) >= LOOK_EVERY)
 }
 
 async fn probe(node: &Node, id: u64) -> u64 {
@@ -67,15 +67,15 @@ async fn probe(node: &Node, id: u64) -> u64 {
         Width::Narrow { .. } if is_busy(node, id) => Width::Unknown,
         width @ (Width::Narrow { .. } | Width::Wide | Width::Unknown) => width,
     };
-    node.peers.roster().distances.probed(id, width);
+    node.peers.tracker().links.probed(id, width);
     id
 }
 
 /// Whether the link carries large messages. Those that come in say nothing about entries that wait to go out.
 fn is_busy(node: &Node, id: u64) -> bool {
-    let (followed, term) = (&node.peers.roster().followed, node.lead.borrow().term);
-    let meter = followed.meter(id);
-    meter.is_delivering() || (meter.is_receiving() && followed.standstill(id, term).is_zero())
+    let (progress, term) = (&node.peers.tracker().progress, node.lead.borrow().term);
+    let meter = progress.meter(id);
+    meter.is_delivering() || (meter.is_receiving() && progress.standstill(id, term).is_zero())
 }
 
 async fn measure(peers: &Peers, id: u64) -> Width {
@@ -114,6 +114,6 @@ async fn measure(peers: &Peers, id: u64) -> Width {
 }
 
 async fn small_call_passes(peers: &Peers, id: u64, link: &Link) -> bool {
-    let deadline = peers.roster().distances.deadline(id, SMALL_MAX, DIAL_TRIPS + 1);
+    let deadline = peers.tracker().links.deadline(id, SMALL_MAX, DIAL_TRIPS + 1);
     runtime::until(deadline, link.echoes(1)).await == Some(true)
 }

@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 
 use super::changes::Changes;
 use crate::liveness::timers::{SURVEY_AGAIN_EVERY, SURVEY_ANSWER_MAX, SURVEY_EVERY};
-use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -34,26 +34,26 @@ async fn visit(node: &Node, id: u64) -> u64 {
     let has_answered = ask(node, id).await;
     runtime::next_period(if has_answered { SURVEY_EVERY } else { SURVEY_AGAIN_EVERY }).await;
     if node.peers.roster().member(id).is_none() {
-        node.peers.roster().distances.forget(id);
+        node.peers.tracker().links.forget(id);
     }
     id
 }
 
 /// Calls a member once, and returns whether it has answered.
 pub(super) async fn ask(node: &Node, id: u64) -> bool {
-    let (distances, began) = (&node.peers.roster().distances, runtime::now());
+    let (links, began) = (&node.peers.tracker().links, runtime::now());
     // Allow for two connection setups: the member may call back to verify that this node is not a copy of another.
-    let deadline = distances.deadline(id, SURVEY_ANSWER_MAX, 2 * DIAL_TRIPS + 1);
+    let deadline = links.deadline(id, SURVEY_ANSWER_MAX, 2 * DIAL_TRIPS + 1);
     let answer = runtime::until(deadline, node.peers.report(id)).await;
     match answer.unwrap_or_else(|| Err("no answer".to_owned())) {
         Ok((reports, round_trip)) => {
-            distances.answered(id, began, round_trip);
-            node.peers.roster().followed.meter(id).confirm(reports.received_bytes);
-            node.reports.take_in(reports, round_trip);
+            links.answered(id, began, round_trip);
+            node.peers.tracker().progress.meter(id).confirm(reports.received_bytes);
+            node.peers.tracker().reports.take_in(reports, round_trip);
             true
         }
         Err(cause) => {
-            distances.failed(id, began, cause);
+            links.failed(id, began, cause);
             false
         }
     }

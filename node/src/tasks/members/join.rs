@@ -7,7 +7,7 @@ use holdfast_machine::trust::SecretHash;
 use openraft::ChangeMembers;
 
 use super::{Refused, removed_ids};
-use crate::raft::roster::distances::DIAL_TRIPS;
+use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::raft::types::Member;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
@@ -135,7 +135,7 @@ impl Node {
         nonce: Option<u64>,
         deadline: Instant,
     ) -> Result<(), Refused> {
-        let deadline = deadline.min(self.peers.roster().distances.deadline(
+        let deadline = deadline.min(self.peers.tracker().links.deadline(
             id,
             Duration::from_secs(1),
             DIAL_TRIPS,

@@ -24,8 +24,8 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use crate::raft::convert;
 use crate::raft::network::Peers;
-use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::raft::roster::{Roster, Start, Trust};
+use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -81,7 +81,7 @@ pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
 
 /// Greets every endpoint where a member may be, and returns the answers.
 async fn greet_all(peers: &Peers) -> Vec<(String, peer::HelloResponse)> {
-    let deadline = |id| peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
+    let deadline = |id| peers.tracker().links.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let places = peers.roster().places();
     let asked = places.iter().map(|(endpoint, id)| peers.greet(*id, endpoint, deadline(*id)));
     let answers = futures::future::join_all(asked).await;
@@ -162,7 +162,7 @@ pub(crate) async fn remember(roster: Arc<Roster>) {
 
 /// Greets a member at each of its possible addresses; `None` if it is not found.
 pub(crate) async fn greet(peers: &Peers, id: u64) -> Option<peer::HelloResponse> {
-    let deadline = peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
+    let deadline = peers.tracker().links.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let endpoints = peers.roster().endpoints(id);
     let greeted = endpoints.iter().map(|endpoint| peers.greet(id, endpoint, deadline));
     let answers = futures::future::join_all(greeted).await;
@@ -252,7 +252,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
     for answer in futures::future::join_all(greeted).await.iter().flatten() {
         roster.learn_members(answer);
     }
-    let deadline = |id| roster.distances.deadline(id, CONFIRM_MAX, DIAL_TRIPS + 2);
+    let deadline = |id| node.peers.tracker().links.deadline(id, CONFIRM_MAX, DIAL_TRIPS + 2);
     let asked = others().map(|id| node.peers.read_log_id(id, deadline(id)));
     let answers = futures::future::join_all(asked).await;
     // Ignore a leader whose term is older than the term this node remembers. Such a leader has been deposed.

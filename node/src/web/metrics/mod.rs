@@ -140,7 +140,7 @@ impl Now {
             Leader::Me(_) => (1, node.peers.own().node_id),
             Leader::Other(id) => (0, id),
         };
-        let campaigns = node.peers.roster().candidacy.campaigns();
+        let campaigns = node.peers.tracker().candidacy.campaigns();
         let voters = node.raft.voter_ids().count();
         let learners = node.peers.roster().members().len().saturating_sub(voters);
         let metrics = node.raft.metrics();

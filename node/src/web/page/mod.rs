@@ -160,7 +160,7 @@ impl Viewer {
 
 fn facts(node: &Node, backup_unix_ms: u64) -> Facts {
     let acked = node.raft.data_metrics().borrow_watched().last_quorum_acked;
-    let contacts = acked.map(|acked| acked.elapsed()).into_iter().chain(node.pace.silence());
+    let contacts = acked.map(|acked| acked.elapsed()).into_iter().chain(node.leader_silence());
     Facts {
         own: node.peers.own().node_id,
         cluster_id: node.peers.own().cluster_id.clone(),

@@ -1,33 +1,28 @@
-//! Records which nodes follow this leader, and the last time at which each node was known to follow it.
+//! The leader's record of each follower: when it last answered, what fails, and whether its entries advance.
 //!
-//! A read is answered once a quorum has accepted an append that was sent after the read began. openraft's own record is
-//! too inexact for reads, because [`heartbeats`](crate::raft::replication::heartbeats) passes late answers to openraft
-//! as if they were new. This module matches each answer to its own append, and records its send time and term.
+//! `liveness::quorum` decides from these records whether the leader can commit, and `status` shows them. Commits and
+//! reads do not depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-
+use super::meter::Meter;
 use super::standstill::Standstill;
-use crate::raft::meter::Meter;
+
 use crate::runtime::{self, Instant, locked};
 
 /// Tracks how each other node has answered this node's appends, in the latest term in which this node was leader.
 #[derive(Default)]
-pub(crate) struct Followed {
-    contacts: Mutex<BTreeMap<u64, Appended>>,
+pub(crate) struct ProgressTracker {
+    contacts: Mutex<BTreeMap<u64, Progress>>,
     meters: Mutex<BTreeMap<u64, Meter>>,
-    changed: Notify,
 }
 
 /// What this leader knows about its appends to one node in one term.
 #[derive(Clone, Debug)]
-pub(crate) struct Appended {
+pub(crate) struct Progress {
     term: u64,
-    /// The send time of the newest append that the node has accepted.
-    sent: Option<Instant>,
     /// When the last answer arrived. Before the first answer, this is when the first append was sent.
     pub(crate) heard: Instant,
     /// Why heartbeats have failed since `heard`.
@@ -41,19 +36,17 @@ pub(crate) struct Appended {
     pub(crate) standstill: Option<Standstill>,
 }
 
-impl Followed {
+impl ProgressTracker {
     /// Records that this node, as the leader of `term`, is sending appends to `node`.
     pub(crate) fn addressed(&self, node: u64, term: u64) {
         self.update(node, term, |_| {});
     }
 
-    /// Notes that a node has accepted an append that was sent at `sent`.
-    pub(crate) fn note(&self, node: u64, term: u64, sent: Instant) {
+    /// Notes that a node has accepted an append.
+    pub(crate) fn note(&self, node: u64, term: u64) {
         self.update(node, term, |contact| {
-            contact.sent = contact.sent.max(Some(sent));
             (contact.heard, contact.error) = (runtime::now(), None);
         });
-        self.changed.notify_waiters();
     }
 
     /// Notes that heartbeats to a node have failed.
@@ -128,39 +121,14 @@ impl Followed {
     }
 
     /// Returns how `node` has answered this node's appends in `term`; `None` if nothing was sent to it in that term.
-    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Appended> {
+    pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Progress> {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
-    /// Waits until a majority of each voter set has accepted an append that this node sent in `term`, after `moment`.
-    pub(crate) async fn after(
-        &self,
-        moment: Instant,
-        term: u64,
-        own: u64,
-        voters: &[BTreeSet<u64>],
-    ) {
-        loop {
-            let changed = self.changed.notified();
-            if self.is_after(moment, term, own, voters) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
-        let contacts = locked(&self.contacts);
-        let is_after = |contact: &Appended| contact.term == term && contact.sent >= Some(moment);
-        let follows = |id: &&u64| **id == own || contacts.get(id).is_some_and(is_after);
-        voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
-    }
-
-    /// Applies `change` to the `Appended` of `node`, unless that `Appended` already belongs to a later term than `term`.
-    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Appended)) {
-        let new = || Appended {
+    /// Applies `change` to the `Progress` of `node`, unless that `Progress` already belongs to a later term than `term`.
+    fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Progress)) {
+        let new = || Progress {
             term,
-            sent: None,
             heard: runtime::now(),
             error: None,
             entries_error: None,
@@ -182,43 +150,17 @@ impl Followed {
 mod tests {
     use super::*;
 
-    const OWN: u64 = 1;
-
-    #[tokio::test]
-    async fn an_answer_confirms_only_reads_of_its_term_that_began_before_its_append() {
-        let (followed, read) = (Followed::default(), runtime::now());
-        let voters = [BTreeSet::from([OWN, 2, 3])];
-        let follows = |term| followed.is_after(read, term, OWN, &voters);
-        followed.note(2, 7, read - Duration::from_millis(1));
-        assert!(!follows(7), "it was sent before the read");
-        followed.note(2, 7, read + Duration::from_millis(1));
-        assert_eq!([6, 7, 8].map(follows), [false, true, false]);
-        followed.after(read, 7, OWN, &voters).await;
-    }
-
     // guarantee: one-health-verdict
     #[test]
     fn an_answered_heartbeat_does_not_hide_that_entries_fail() {
-        let followed = Followed::default();
-        let error = || followed.contact(2, 7).and_then(|contact| contact.entries_error);
-        followed.entries(2, 7, Some("refused"));
+        let progress = ProgressTracker::default();
+        let error = || progress.contact(2, 7).and_then(|contact| contact.entries_error);
+        progress.entries(2, 7, Some("refused"));
         let (since, _) = error().expect("it failed");
-        followed.note(2, 7, runtime::now());
-        followed.entries(2, 7, Some("no answer"));
+        progress.note(2, 7);
+        progress.entries(2, 7, Some("no answer"));
         assert_eq!(error(), Some((since, "no answer".to_owned())));
-        followed.entries(2, 7, None);
+        progress.entries(2, 7, None);
         assert_eq!(error(), None);
-    }
-
-    #[tokio::test]
-    async fn while_voters_change_both_majorities_count() {
-        let followed = Followed::default();
-        let voters = [BTreeSet::from([OWN, 2, 3]), BTreeSet::from([2, 3, 4])];
-        let moment = runtime::now();
-        followed.note(2, 7, runtime::now());
-        assert!(!followed.is_after(moment, 7, OWN, &voters));
-        followed.note(4, 7, runtime::now());
-        assert!(followed.is_after(moment, 7, OWN, &voters));
-        assert!(followed.is_after(moment, 7, OWN, &[BTreeSet::from([OWN])]), "a node alone");
     }
 }

@@ -6,12 +6,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::raft::meter::STEP_BYTES;
+use super::meter::STEP_BYTES;
 
 /// How much further than the last attempt a new one must get. This node's own buffers take almost as much.
 const BUFFERED_BYTES: u64 = 256 << 10;
 
-/// The wait of a member that lacks entries. Positions are readings of the [`Meter`](crate::raft::meter::Meter) of its
+/// The wait of a member that lacks entries. Positions are readings of the [`Meter`](super::meter::Meter) of its
 /// transfers.
 #[derive(Clone, Debug)]
 pub(crate) struct Standstill {

@@ -28,7 +28,7 @@ const NARROW: &str = "the link loses large packets; check the MTU";
 
 /// Round-trip times and failures of this node's calls to each other node, keyed by node id.
 #[derive(Default)]
-pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
+pub(crate) struct LinkStats(Mutex<BTreeMap<u64, Link>>);
 
 /// Round-trip times and failures of the calls from this node to one other node.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub(crate) enum Width {
     Narrow { since: Instant },
 }
 
-impl Distances {
+impl LinkStats {
     /// Notes a call that began at `began` and was answered after one round trip.
     pub(crate) fn answered(&self, node: u64, began: Instant, round_trip: Duration) {
         let mut links = locked(&self.0);
@@ -138,12 +138,12 @@ impl Distances {
         work + with_jitter(self.round_trip(node).unwrap_or(ROUND_TRIP_ASSUMED)) * trips
     }
 
-    /// The deadline that is [`Distances::patience`] from now.
+    /// The deadline that is [`LinkStats::patience`] from now.
     pub(crate) fn deadline(&self, node: u64, work: Duration, trips: u32) -> Instant {
         runtime::now() + self.patience(node, work, trips)
     }
 
-    /// Like [`Distances::patience`], but uses the longest recent round-trip time, for work that may involve any node.
+    /// Like [`LinkStats::patience`], but uses the longest recent round-trip time, for work that may involve any node.
     pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
         let farthest = locked(&self.0).values().filter_map(Link::round_trip).max();
         work + with_jitter(farthest.unwrap_or_default()) * trips
@@ -211,12 +211,12 @@ mod tests {
 
     const WORK: Duration = Duration::from_millis(50);
 
-    fn measured(samples_ms: &[u64]) -> Distances {
-        let distances = Distances::default();
+    fn measured(samples_ms: &[u64]) -> LinkStats {
+        let stats = LinkStats::default();
         for ms in samples_ms {
-            distances.answered(2, runtime::now(), Duration::from_millis(*ms));
+            stats.answered(2, runtime::now(), Duration::from_millis(*ms));
         }
-        distances
+        stats
     }
 
     // guarantee: distant-nodes
@@ -233,9 +233,9 @@ mod tests {
     // guarantee: leader-failover
     #[test]
     fn late_answers_lengthen_timeouts_but_delay_no_more_than_a_far_node() {
-        let distances = measured(&[1, 900, 900]);
-        assert_eq!(distances.trips(2, 1), ROUND_TRIP_ASSUMED);
-        assert_eq!(distances.patience(2, WORK, 1).as_millis(), 1400);
+        let stats = measured(&[1, 900, 900]);
+        assert_eq!(stats.trips(2, 1), ROUND_TRIP_ASSUMED);
+        assert_eq!(stats.patience(2, WORK, 1).as_millis(), 1400);
         assert_eq!(measured(&[500; SAMPLES - 1]).trips(2, 1), ROUND_TRIP_ASSUMED);
         assert_eq!(measured(&[500; SAMPLES]).trips(2, 1).as_millis(), 500);
     }
@@ -252,39 +252,39 @@ mod tests {
     // guarantee: distant-nodes
     #[test]
     fn an_unmeasured_node_is_waited_for_and_holds_nothing_back() {
-        let distances = measured(&[2]);
-        assert_eq!(distances.patience(2, WORK, 2).as_millis(), 56);
-        assert_eq!(distances.patience(3, WORK, 2).as_millis(), 950);
-        assert_eq!(distances.trips(3, 4), Duration::ZERO);
-        assert_eq!(distances.patience_for_any(WORK, 2).as_millis(), 56);
-        locked(&distances.0).get_mut(&2).expect("measured").measured_at -= MEASURED_FOR;
-        assert_eq!(distances.patience(2, WORK, 2).as_millis(), 950, "too long ago");
+        let stats = measured(&[2]);
+        assert_eq!(stats.patience(2, WORK, 2).as_millis(), 56);
+        assert_eq!(stats.patience(3, WORK, 2).as_millis(), 950);
+        assert_eq!(stats.trips(3, 4), Duration::ZERO);
+        assert_eq!(stats.patience_for_any(WORK, 2).as_millis(), 56);
+        locked(&stats.0).get_mut(&2).expect("measured").measured_at -= MEASURED_FOR;
+        assert_eq!(stats.patience(2, WORK, 2).as_millis(), 950, "too long ago");
     }
 
     #[test]
     fn a_link_fails_since_the_first_failed_call_began_and_keeps_its_last_error() {
-        let (distances, first) = (measured(&[1]), runtime::now());
-        distances.failed(2, first, "refused".to_owned());
-        distances.failed(2, first + WORK, "no answer".to_owned());
-        let link = distances.link(2).expect("called");
+        let (stats, first) = (measured(&[1]), runtime::now());
+        stats.failed(2, first, "refused".to_owned());
+        stats.failed(2, first + WORK, "no answer".to_owned());
+        let link = stats.link(2).expect("called");
         assert_eq!((link.since, link.failed_at), (first, Some(first + WORK)));
-        distances.answered(2, runtime::now(), WORK);
-        let link = distances.link(2).expect("called");
+        stats.answered(2, runtime::now(), WORK);
+        let link = stats.link(2).expect("called");
         assert_eq!((link.failed_at, link.last_error.as_str()), (None, "no answer"));
     }
 
     #[test]
     fn a_narrow_link_fails_until_a_probe_passes() {
-        let (distances, since) = (measured(&[1]), runtime::now());
-        distances.probed(2, Width::Narrow { since });
-        distances.failed(2, since + WORK, "no answer".to_owned());
-        distances.answered(2, since + WORK, WORK);
-        distances.probed(2, Width::Unknown);
-        distances.probed(2, Width::Narrow { since: since + WORK });
-        assert_eq!(distances.link(2).expect("called").failure(), Some((since, NARROW)));
-        distances.probed(2, Width::Wide);
-        assert_eq!(distances.link(2).expect("called").failure(), None);
-        distances.failed(2, since + WORK, "no answer".to_owned());
-        assert!(!distances.is_wide(2), "a large message may have blocked the connection");
+        let (stats, since) = (measured(&[1]), runtime::now());
+        stats.probed(2, Width::Narrow { since });
+        stats.failed(2, since + WORK, "no answer".to_owned());
+        stats.answered(2, since + WORK, WORK);
+        stats.probed(2, Width::Unknown);
+        stats.probed(2, Width::Narrow { since: since + WORK });
+        assert_eq!(stats.link(2).expect("called").failure(), Some((since, NARROW)));
+        stats.probed(2, Width::Wide);
+        assert_eq!(stats.link(2).expect("called").failure(), None);
+        stats.failed(2, since + WORK, "no answer".to_owned());
+        assert!(!stats.is_wide(2), "a large message may have blocked the connection");
     }
 }

@@ -1,18 +1,17 @@
 //! What a node knows about its leader without asking openraft.
 //!
-//! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So `Pace` keeps
+//! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So this module keeps
 //! two facts that the core may not know yet ([`Aside`]): the last leader that this node heard from, and the term in
 //! which this node resigned as leader.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use super::{Instant, locked, now, watch};
+use crate::runtime::{self, Instant, locked, watch};
 
-/// The timing of one node: its heartbeat interval, and when it last heard from a leader.
+/// When this node last heard from a leader, and what it knows ahead of openraft.
 #[derive(Debug)]
-pub(crate) struct Pace {
-    heartbeat: Duration,
+pub(crate) struct LeaderContact {
     heard: Mutex<Option<Instant>>,
     aside: watch::Sender<Aside>,
 }
@@ -35,18 +34,15 @@ pub(crate) struct Heard {
     pub(crate) leader: u64,
 }
 
-impl Pace {
-    pub(crate) fn new(heartbeat: Duration) -> Arc<Pace> {
-        let aside = watch::channel(Aside::default()).0;
-        Arc::new(Pace { heartbeat, heard: Mutex::default(), aside })
+impl Default for LeaderContact {
+    fn default() -> LeaderContact {
+        LeaderContact { heard: Mutex::default(), aside: watch::channel(Aside::default()).0 }
     }
+}
 
-    pub(crate) fn heartbeat(&self) -> Duration {
-        self.heartbeat
-    }
-
+impl LeaderContact {
     pub(crate) fn heard(&self) {
-        *locked(&self.heard) = Some(now());
+        *locked(&self.heard) = Some(runtime::now());
     }
 
     /// Records the leader of a term, as learned from that leader's appends.
@@ -90,17 +86,13 @@ impl Pace {
 mod tests {
     use super::*;
 
-    fn pace() -> Arc<Pace> {
-        Pace::new(Duration::from_millis(50))
-    }
-
     // guarantee: disk-faults-are-contained
     #[test]
     fn latest_leader_that_was_heard_is_known() {
-        let pace = pace();
+        let contact = LeaderContact::default();
         let heard = |term, leader| {
-            pace.heard_leader(term, leader);
-            pace.aside().borrow().heard.map(|heard| (heard.term, heard.leader))
+            contact.heard_leader(term, leader);
+            contact.aside().borrow().heard.map(|heard| (heard.term, heard.leader))
         };
         assert_eq!(heard(3, 1), Some((3, 1)));
         assert_eq!(heard(2, 2), Some((3, 1)), "an earlier leader that does not know it yet");
@@ -110,11 +102,11 @@ mod tests {
     // guarantee: disk-faults-are-contained
     #[test]
     fn silence_is_about_one_term() {
-        let pace = pace();
-        assert!(pace.may_send(1));
-        pace.resign(1);
-        assert!(pace.may_send(1), "what the next leader needs still goes to it");
-        pace.fall_silent(1);
-        assert!(!pace.may_send(1) && pace.may_send(2));
+        let contact = LeaderContact::default();
+        assert!(contact.may_send(1));
+        contact.resign(1);
+        assert!(contact.may_send(1), "what the next leader needs still goes to it");
+        contact.fall_silent(1);
+        assert!(!contact.may_send(1) && contact.may_send(2));
     }
 }

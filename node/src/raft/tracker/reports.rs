@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_proto::{peer, v1};
 
-use super::distances::Distances;
+use super::links::LinkStats;
 use crate::liveness::timers::REPORT_AGE_MAX;
 use crate::monitoring::words::millis;
 use crate::runtime::{self, Instant, locked};
@@ -39,9 +39,9 @@ impl Reports {
 
     /// The recent reports, with their current age. Omits a node's report if the link to that node began to fail after
     /// the report was made, because the node may have died.
-    pub(crate) fn all(&self, distances: &Distances) -> BTreeMap<u64, v1::NodeReport> {
+    pub(super) fn all(&self, links: &LinkStats) -> BTreeMap<u64, v1::NodeReport> {
         let is_recent = |(id, kept): &(&u64, &Kept)| {
-            let failing = distances.link(**id).filter(|link| link.failed_at.is_some());
+            let failing = links.link(**id).filter(|link| link.failed_at.is_some());
             kept.age()
                 < failing.map_or(REPORT_AGE_MAX, |link| link.since.elapsed().min(REPORT_AGE_MAX))
         };
