@@ -6,9 +6,11 @@
 //!
 //! Invariants:
 //! - This layer is pure. It reads no clock and sends nothing: callers gather the facts, and act on the results.
-//! - Only liveness depends on it. To Raft, each decision is at most a loss or a delay of messages.
+//! - Only liveness depends on its decisions. To Raft, each is at most a loss or a delay of messages. The exception is
+//!   the arithmetic of `majority`, which also confirms reads.
 
 pub(crate) mod commit_wait;
+pub(crate) mod majority;
 pub(crate) mod outlook;
 pub(crate) mod patience;
 pub(crate) mod quorum;

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::majority;
 use super::timers::{KNOWN_FAULT_STANDSTILL_MAX, STANDSTILL_MAX};
 
 /// How a member answers the leader.
@@ -182,6 +183,6 @@ impl View<'_> {
     }
 
     fn is_quorum(&self, nodes: &BTreeSet<u64>) -> bool {
-        self.voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
+        majority::is_quorum(self.voters, |id| nodes.contains(&id))
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
+use crate::liveness::majority;
 use crate::runtime::{Instant, locked};
 
 /// The newest append that each follower has accepted from this node.
@@ -52,8 +53,7 @@ impl ReadIndex {
     fn is_after(&self, moment: Instant, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> bool {
         let accepted = locked(&self.accepted);
         let is_after = |&(led, sent): &(u64, Instant)| led == term && sent >= moment;
-        let follows = |id: &&u64| **id == own || accepted.get(id).is_some_and(is_after);
-        voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
+        majority::is_quorum(voters, |id| id == own || accepted.get(&id).is_some_and(is_after))
     }
 }
 

@@ -17,6 +17,7 @@ use holdfast_proto::peer;
 use uuid::Uuid;
 
 use super::{describe, greet_all};
+use crate::liveness::majority;
 use crate::raft::roster::Trust;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
@@ -173,15 +174,13 @@ fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
 /// Whether some node, judging by its own log, can win an election without the nodes that run on unconfirmed copies.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
-        let grants = |voter: &&u64| {
-            standings.get(voter).is_some_and(|it| !it.in_doubt && last(it) <= last(candidate))
+        let grants = |voter: u64| {
+            standings.get(&voter).is_some_and(|it| !it.in_doubt && last(it) <= last(candidate))
         };
-        let elects = |set: &peer::Voters| {
-            2 * set.node_ids.iter().filter(grants).count() > set.node_ids.len()
-        };
+        let sets = candidate.voters.iter().map(|set| &set.node_ids);
         !candidate.in_doubt
             && voters_of(candidate).contains(id)
-            && candidate.voters.iter().all(elects)
+            && majority::is_quorum(sets, grants)
     })
 }
 
