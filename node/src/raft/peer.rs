@@ -1,9 +1,6 @@
 //! The identity that a node presents to its peers, and the errors of calls between nodes. Both are independent of the
 //! transport.
 
-use std::sync::atomic::AtomicU64;
-
-use super::replication::transfers::Transfers;
 use crate::store::boot_count::Fork;
 
 /// The identity that this process gives its peers.
@@ -32,12 +29,4 @@ pub(crate) enum PeerError {
     NotSent { node: u64, cause: String },
     #[error("call n{node}: {cause}")]
     Failed { node: u64, cause: String },
-}
-
-/// Snapshot counters for status and metrics, and the transfers in progress.
-#[derive(Default)]
-pub(crate) struct SnapshotCounters {
-    pub(crate) sent: AtomicU64,
-    pub(crate) installed: AtomicU64,
-    pub(crate) transfers: Transfers,
 }

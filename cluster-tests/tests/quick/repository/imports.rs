@@ -2,11 +2,14 @@
 //!
 //! A top-level module is called a layer here. The crate's root lists the layers in a numbered list, the highest first:
 //! ``//! 2. `grpc`, `web`: what they are for``. A layer may import only the layers of later lines.
+//! The `mod.rs` of a folder in [`FOLDERS`] orders its own modules in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const CIRCLE_MAX: usize = 3;
+/// The crate and the name of each top-level folder that has layers too.
+const FOLDERS: &[(&str, &str)] = &[("node", "raft")];
 /// Imports that are exempt. Each entry has the crate, the importing module, a prefix of the path, and the reason.
 const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
     ("node", "crate::runtime", "crate::sim", "the feature `sim` replaces tokio"),
@@ -26,8 +29,15 @@ struct Source {
     aliases: BTreeMap<String, Name>,
 }
 
-struct Crate {
+/// The order of the modules directly below one module.
+struct Layers {
+    parent: String,
+    /// The file that lists them.
+    file: String,
     levels: BTreeMap<String, usize>,
+}
+
+struct Crate {
     files: BTreeMap<Name, Source>,
 }
 
@@ -93,20 +103,9 @@ fn tree(tokens: &[&str], at: &mut usize, mut path: Name) -> Vec<(String, Name)> 
 }
 
 impl Crate {
-    fn read(name: &str, root: &str) -> std::io::Result<Crate> {
-        let dir = Path::new("..").join(name).join("src");
-        let text = std::fs::read_to_string(dir.join(root))?;
-        let mut levels = BTreeMap::new();
-        for line in text.lines().filter_map(|line| line.strip_prefix("//! ")) {
-            let Some((Ok(level), rest)) = line.split_once(". ").map(|(n, rest)| (n.parse(), rest))
-            else {
-                continue;
-            };
-            let layers = rest.split(':').next().unwrap_or(rest).split('`').skip(1).step_by(2);
-            levels.extend(layers.map(|layer| (layer.to_owned(), level)));
-        }
-        let mut found = Crate { levels, files: BTreeMap::new() };
-        found.add(&dir, &["crate".to_owned()])?;
+    fn read(dir: &Path) -> std::io::Result<Crate> {
+        let mut found = Crate { files: BTreeMap::new() };
+        found.add(dir, &["crate".to_owned()])?;
         Ok(found)
     }
 
@@ -155,16 +154,53 @@ impl Crate {
         };
         self.files.iter().map(of_file).collect()
     }
+}
 
-    /// Returns the layer and name of the top-level module around `module` (`None` if unlisted). The root is layer 0.
-    fn level(&self, module: &str) -> Option<(usize, &str)> {
-        let Some(layer) = module.split("::").nth(1) else { return Some((0, "")) };
-        self.levels.get_key_value(layer).map(|(layer, level)| (*level, layer.as_str()))
+impl Layers {
+    fn read(dir: &Path, file: String, parent: String) -> std::io::Result<Layers> {
+        let text = std::fs::read_to_string(dir.join(&file))?;
+        let mut levels = BTreeMap::new();
+        for line in text.lines().filter_map(|line| line.strip_prefix("//! ")) {
+            let Some((Ok(level), rest)) = line.split_once(". ").map(|(n, rest)| (n.parse(), rest))
+            else {
+                continue;
+            };
+            let layers = rest.split(':').next().unwrap_or(rest).split('`').skip(1).step_by(2);
+            levels.extend(layers.map(|layer| (layer.to_owned(), level)));
+        }
+        Ok(Layers { parent, file, levels })
+    }
+
+    /// The name of the layer around `module`. It is empty for the parent itself, and `None` outside the parent.
+    fn layer<'a>(&self, module: &'a str) -> Option<&'a str> {
+        match module.strip_prefix(self.parent.as_str())? {
+            "" => Some(""),
+            rest => rest.strip_prefix("::")?.split("::").next(),
+        }
+    }
+
+    /// The line that lists a layer, or 0 for the parent.
+    fn level(&self, layer: &str) -> Option<usize> {
+        if layer.is_empty() { Some(0) } else { self.levels.get(layer).copied() }
+    }
+
+    fn faults(&self, module: &str, targets: &BTreeSet<String>) -> Vec<String> {
+        let Some(own) = self.layer(module) else { return Vec::new() };
+        let Some(level) = self.level(own) else {
+            let file = &self.file;
+            return vec![format!("{file} must list `{own}` before the colon of a numbered line")];
+        };
+        let is_up = |to: &&String| {
+            let other = self.layer(to).filter(|layer| *layer != own);
+            other.and_then(|layer| self.level(layer)).is_some_and(|other| other <= level)
+        };
+        targets.iter().filter(is_up).map(|to| format!("{module} -> {to} runs up")).collect()
     }
 }
 
 fn faults(name: &str, root: &str) -> std::io::Result<BTreeSet<String>> {
-    let found = Crate::read(name, root)?;
+    let dir = Path::new("..").join(name).join("src");
+    let found = Crate::read(&dir)?;
     let (mut imports, mut faults) = (found.imports(), BTreeSet::new());
     assert!(imports.values().flatten().count() > imports.len(), "the imports were not understood");
     for (_, from, to, _) in EXCEPTIONS.iter().filter(|exception| exception.0 == name) {
@@ -173,15 +209,11 @@ fn faults(name: &str, root: &str) -> std::io::Result<BTreeSet<String>> {
             faults.insert(format!("the exception for {from} -> {to} is not needed"));
         }
     }
-    for (module, targets) in &imports {
-        let Some(own) = found.level(module) else {
-            let layer = module.split("::").nth(1).unwrap_or(module);
-            faults
-                .insert(format!("{root} must list `{layer}` before the colon of a numbered line"));
-            continue;
-        };
-        let is_up = |to: &&String| found.level(to).is_some_and(|to| to != own && to.0 <= own.0);
-        faults.extend(targets.iter().filter(is_up).map(|to| format!("{module} -> {to} runs up")));
+    let folders = FOLDERS.iter().filter(|folder| folder.0 == name);
+    let folders = folders.map(|(_, it)| (format!("{it}/mod.rs"), format!("crate::{it}")));
+    for (file, parent) in folders.chain([(root.to_owned(), "crate".to_owned())]) {
+        let layers = Layers::read(&dir, file, parent)?;
+        faults.extend(imports.iter().flat_map(|(module, targets)| layers.faults(module, targets)));
     }
     let mut reached = imports.clone();
     for through in imports.keys() {

@@ -18,6 +18,7 @@ use std::time::Duration;
 #[cfg(feature = "sim")]
 pub(crate) use crate::sim::transport as dial;
 pub(crate) use connection::{Link, keys, number};
+pub(crate) use consensus::Answers;
 pub(crate) use dial::Dialer;
 #[cfg(not(feature = "sim"))]
 pub(crate) use dial::Expected;

@@ -20,8 +20,8 @@ use holdfast_proto::peer::snapshot_frame::Frame;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::raft::storage::image::{Image, Priority};
-use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
+use crate::raft::storage::image::{Image, Priority, Snapshot};
+use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 use crate::runtime::{self, watch};
 use crate::store::space::{self, Footprint};

@@ -5,6 +5,7 @@
 //! need another snapshot. If writes are fast enough, the node would never catch up.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,6 +16,14 @@ use crate::runtime::{self, Instant, locked};
 const HOLD_MAX: Duration = Duration::from_secs(600);
 /// How long the leader delays log purging after a snapshot's receiver falls silent. Enough for the receiver to restart.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// Snapshot counters for status and metrics, and the transfers in progress.
+#[derive(Default)]
+pub(crate) struct SnapshotCounters {
+    pub(crate) sent: AtomicU64,
+    pub(crate) installed: AtomicU64,
+    pub(crate) transfers: Transfers,
+}
 
 /// The snapshot transfers from this node to other nodes, keyed by the receiver's id.
 #[derive(Clone, Default)]

@@ -9,8 +9,12 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_machine::{State, objects};
 
+use crate::raft::types::TypeConfig;
 use crate::runtime::{self, locked};
 use crate::store::{Building, Pin, StateStore};
+
+/// An image, with the last log id and the membership that it covers.
+pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Image>;
 
 /// A snapshot; see the module docs. Cheap to clone.
 #[derive(Clone)]

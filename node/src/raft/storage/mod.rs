@@ -10,3 +10,6 @@ pub(crate) mod replay;
 #[cfg(all(test, not(feature = "sim")))]
 mod suite;
 mod terms;
+
+/// The handle to this node's running openraft instance. Its type names the state machine.
+pub(crate) type Raft = openraft::Raft<super::types::TypeConfig, machine::StateMachine>;

@@ -13,10 +13,10 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftTypeConfig, StorageError};
 
 use super::applied::applied_index;
-use super::image::Image;
+use super::image::{Image, Snapshot};
 use super::log::Log;
 use super::machine::{SnapshotBuilder, StateMachine, load_state};
-use crate::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::{DataDir, LogStore, StateStore};
 
 struct Filling(StateMachine);
