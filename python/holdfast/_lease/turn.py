@@ -135,13 +135,12 @@ class Turn:
 
     def _look(self) -> float | None:
         """Returns how long the lease allows the work to go on unasked, or None to look no more."""
-        if self._is_over or not self.claim.is_live:
-            return None
         life = self.claim.lease.life
         spare = life.remaining() - self._notice
         if spare > 0:
-            return spare
-        self._end_by("the lease is running out", life.until)
+            return None if self._is_over else spare
+        if not self._is_over and self.claim.is_live:
+            self._end_by("the lease is running out", life.until)
         return None
 
     def _end_by(self, why: str, deadline: float) -> None:

@@ -161,7 +161,10 @@ def test_the_next_turn_starts_within_100_ms(three_nodes, tmp_path):
 
 @contextlib.asynccontextmanager
 async def owners(client, count):
-    """Starts masters, each for its own change source, and waits until all of them work."""
+    """Starts masters, each for its own change source, and waits until all of them work.
+
+    Their ttl is long, so that the renewals of the first ones add little to the cost of the others.
+    """
     turns = asyncio.Queue()
 
     async def work(turn):
@@ -169,7 +172,7 @@ async def owners(client, count):
         await turn.wait_stopping()
 
     async with client:
-        standbys = [client.standby(f"s{nth}", f"m{nth}") for nth in range(count)]
+        standbys = [client.standby(f"s{nth}", f"m{nth}", ttl=HANG) for nth in range(count)]
         runs = [asyncio.ensure_future(standby.run(work)) for standby in standbys]
         began = [await asyncio.wait_for(turns.get(), HANG) for _ in runs]
         yield turns
@@ -180,15 +183,16 @@ async def owners(client, count):
 
 
 @pytest.mark.timed
-def test_a_start_costs_at_most_twice_as_much_among_500_masters(cluster, namespace):
+def test_a_start_costs_at_most_twice_as_much_among_500_masters():
     async def cost(count, nth):
-        client = aio.Client(cluster.endpoints, namespace=f"{namespace}-{count}-{nth}")
+        client = aio.Client(cluster.endpoints, namespace=f"{count}-{nth}")
         began = time.process_time()
         async with owners(client, count):
             await client.cluster.members()
             return (time.process_time() - began) / count
 
-    costs = {n: sorted(asyncio.run(cost(n, nth)) for nth in range(3))[1] for n in (50, 500)}
+    with run_cluster(1) as cluster:
+        costs = {n: sorted(asyncio.run(cost(n, nth)) for nth in range(3))[1] for n in (50, 500)}
     for count, seconds in costs.items():
         report(
             f"Python, the start of one of {count} masters", f"{seconds * 1000:.2f} ms of CPU time"
