@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Callable, TypeVar, Union
 
 from holdfast._engine import arguments
+from holdfast._engine.stray import warn_of_stray
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
@@ -109,6 +110,7 @@ class ChangeSources:
 
     async def find_id(self, name: str) -> int:
         """Returns the id of a change source; creates it, unowned, if it does not exist."""
+        warn_of_stray("change source", name)
         request = changesources_pb2.FindChangeSourceIdRequest(
             namespace=self._context.namespace, name=name
         )

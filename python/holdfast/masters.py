@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast._engine import arguments
+from holdfast._engine.stray import warn_of_stray
 from holdfast._wire import calls, masters_pb2
 from holdfast.errors import Header, HeldBy, LeaseHeld, OutcomeUnknown
 
@@ -75,6 +76,7 @@ class Masters:
 
     async def find_id(self, name: str) -> int:
         """Returns the id of a master; creates its record, inactive, if it does not exist."""
+        warn_of_stray("master", name)
         request = masters_pb2.FindMasterIdRequest(namespace=self._context.namespace, name=name)
         return (await self._context.write(calls.FIND_MASTER_ID, request)).master_id
 
@@ -125,6 +127,7 @@ class Masters:
             LeaseHeld: another instance holds a live lease for that name; nothing changed.
             BadRequest: a number is out of range.
         """
+        warn_of_stray("master", name)
         request = masters_pb2.OpenLeaseRequest(
             namespace=self._context.namespace,
             name=name,

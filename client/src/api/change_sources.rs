@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
-use crate::base::Error;
+use crate::base::{Error, warn_of_stray};
 use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
@@ -109,6 +109,7 @@ impl ChangeSources {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
+        warn_of_stray("change source", name);
         let request = proto::FindChangeSourceIdRequest {
             context: None,
             namespace: self.namespace(),

@@ -9,7 +9,7 @@ use holdfast_proto::v1 as proto;
 
 use super::fence::{AnyFence, LockFence};
 use super::instance::Instance;
-use crate::base::{Error, millis};
+use crate::base::{Error, millis, warn_of_stray};
 use crate::engine::{Client, Numbered, Sort, numbered};
 
 /// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
@@ -93,6 +93,7 @@ impl Masters {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
+        warn_of_stray("master", name);
         let request = proto::FindMasterIdRequest {
             context: None,
             namespace: self.namespace(),
@@ -170,6 +171,7 @@ impl Masters {
         ttl: Duration,
         grace: Duration,
     ) -> Result<OpenedLease, Error> {
+        warn_of_stray("master", name);
         let request = proto::OpenLeaseRequest {
             context: None,
             namespace: self.namespace(),

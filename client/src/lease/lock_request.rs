@@ -12,7 +12,7 @@ use super::groups::Groups;
 use super::queue::{Asked, Grantable, event_of_grant};
 use super::renewal::Held;
 use crate::api::{Grant, Lease, Slots};
-use crate::base::Error;
+use crate::base::{Error, warn_of_stray};
 use crate::engine::{Client, Resource};
 
 /// The largest capacity (total weight of all holders) of a lock, and the default capacity of a shared lock.
@@ -63,6 +63,7 @@ impl LockRequest {
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
         };
         let (capacity, weight) = units.unzip();
+        warn_of_stray("lock", &self.name);
         let request = proto::AcquireRequest {
             context: None,
             namespace: client.namespace().to_owned(),

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
+use holdfast_proto::secrets::redacted;
+
 use super::cluster::ClusterStore;
 use super::error::Error;
 use super::file::FilesystemStore;
 use super::store::Store;
 use super::uri::{self, Uri};
+use crate::base::{is_stray, warn_of_stray, warn_once};
 
 /// Creates a store from its URI.
 pub type Constructor = dyn Fn(&Uri) -> Result<Arc<dyn Store>, Error> + Send + Sync;
@@ -27,16 +30,24 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// - `file:///PATH`, or a plain path: a directory; see [`FilesystemStore`]
 /// - any scheme registered with [`register`]
 ///
+/// A path that looks like a cluster's URI, such as `holdfast:/HOST:PORT/jobs`, is a directory, and logs a warning.
+///
 /// This function opens no connection. If the store is unreachable, the first operation on it fails.
 ///
 /// # Errors
 /// [`Error::UnknownScheme`] if the scheme is not registered; the error lists the known schemes. [`Error::BadUri`] if
 /// the URI is invalid.
 pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
-    if is_endpoints(uri) {
-        tracing::warn!("{uri} names a local directory; for a cluster, write holdfast://{uri}");
+    let (text, uri) = (uri, Uri::parse(uri)?);
+    // A cluster's store warns of its namespace.
+    if uri.scheme == "file" {
+        match meant_cluster(text) {
+            Some(meant) => warn_once(&redacted(&format!(
+                "{text:?} names a local directory; for a cluster, write {meant}"
+            ))),
+            None => warn_of_stray("store", text),
+        }
     }
-    let uri = Uri::parse(uri)?;
     let constructors = CONSTRUCTORS.read().unwrap_or_else(PoisonError::into_inner);
     let Some(constructor) = constructors.get(&uri.scheme).cloned() else {
         let known = constructors.keys().cloned().collect();
@@ -49,6 +60,17 @@ pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     // Release the lock first, because a constructor may itself call `make_store`.
     drop(constructors);
     constructor(&uri)
+}
+
+/// The URI of a cluster that a path resembles: it lacks the scheme, has lost a slash as a normalised path does, or
+/// follows a blank or a byte order mark.
+fn meant_cluster(path: &str) -> Option<String> {
+    let path = path.trim_matches(|it: char| it.is_whitespace() || is_stray(it));
+    let (scheme, rest) = path.split_once(":/").unwrap_or_default();
+    if ["holdfast", "holdfast+tls"].iter().any(|it| it.eq_ignore_ascii_case(scheme)) {
+        return Some(format!("{scheme}://{}", rest.strip_prefix('/').unwrap_or(rest)));
+    }
+    is_endpoints(path).then(|| format!("holdfast://{path}"))
 }
 
 /// Whether a path looks like `HOST:PORT[,HOST:PORT…][/NAMESPACE]`.

@@ -19,6 +19,7 @@ from holdfast._engine import arguments, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.credential import hide_tokens, namespace_of, path_of
 from holdfast._engine.engine import Engine
+from holdfast._engine.stray import warn_of_stray
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import turn as _turn
@@ -384,6 +385,7 @@ class ClientFacade:
         self.namespace = namespace or os.environ.get("HOLDFAST_NAMESPACE") or namespace_of(path)
         initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
         self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
+        warn_of_stray("namespace", self.namespace)
         self.context = Context(self.engine, self.namespace)
 
     def in_namespace(self: Self, namespace: str) -> Self:
@@ -392,6 +394,7 @@ class ClientFacade:
         Closing it frees only the locks and leases of that namespace.
         """
         arguments.check("namespace", namespace, "str")
+        warn_of_stray("namespace", namespace)
         other = type(self).__new__(type(self))
         other._is_derived = True
         other.namespace = namespace

@@ -14,6 +14,7 @@ from gc3utils.frontend import main as run_tool
 from holdfast.gc3.failures import FATAL, explain, install_in_tools
 from holdfast.gc3.moving import move
 from holdfast.persistence.errors import StoreError
+from holdfast.persistence.uri import warn_of_near_uri
 
 _USAGE = """\
 usage: holdfast-gc3 TOOL|SCRIPT [ARGUMENTS]
@@ -41,6 +42,10 @@ def main() -> int:
         (sys.stdout if arguments else sys.stderr).write(_USAGE)
         return 0 if arguments else 2
     sys.argv = arguments
+    for argument in arguments:
+        # GC3Pie takes a URL behind a byte order mark for a directory.
+        _, mark, url = argument.partition("\ufeff")
+        warn_of_near_uri(mark + url)
     if os.path.isfile(arguments[0]):
         # The interpreter does the same for a script.
         sys.path[0] = os.path.dirname(os.path.abspath(arguments[0]))

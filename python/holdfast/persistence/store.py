@@ -8,9 +8,10 @@ import re
 import warnings
 from typing import Any, Callable
 
+from holdfast._engine.stray import warn_of_stray
 from holdfast.persistence.errors import BadUri, UnknownScheme
 from holdfast.persistence.persistable import Persistable
-from holdfast.persistence.uri import Uri, is_scheme
+from holdfast.persistence.uri import Uri, is_scheme, warn_of_near_uri
 
 __all__ = ["Persistable", "Store", "make_store", "register"]
 
@@ -107,6 +108,8 @@ def make_store(uri: str | Uri, *args: Any, **kwargs: Any) -> Store:
             f"{parsed} names a local directory; for a cluster, write holdfast://{parsed}",
             stacklevel=2,
         )
+    elif parsed.scheme == "file" and not warn_of_near_uri(parsed.text):
+        warn_of_stray("store", parsed.text)
     constructor = _constructors.get(parsed.scheme)
     if constructor is None:
         raise UnknownScheme(parsed.scheme, parsed.text, _constructors)

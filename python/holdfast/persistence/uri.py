@@ -6,12 +6,14 @@ import re
 from dataclasses import dataclass
 
 from holdfast._engine.credential import hide_tokens
+from holdfast._engine.stray import STRAY, warn_once
 from holdfast.persistence.errors import BadUri
 
-__all__ = ["Uri", "hide_tokens", "is_scheme"]
+__all__ = ["Uri", "hide_tokens", "is_scheme", "warn_of_near_uri"]
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 """RFC 3986, section 3.1."""
+_NEAR_URI = re.compile(r"(holdfast(?:\+tls)?)://?(.*)", re.IGNORECASE | re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -61,6 +63,17 @@ class Uri:
 def is_scheme(text: str) -> bool:
     """Whether the text is a letter followed by letters, digits, ``+``, ``-`` and ``.``."""
     return _SCHEME.fullmatch(text) is not None
+
+
+def warn_of_near_uri(path: str) -> bool:
+    """Logs a warning if a path resembles a cluster's URI; returns whether it does.
+
+    ``pathlib`` drops one slash of a URI, and a file may put a blank or a byte order mark before it.
+    """
+    near = _NEAR_URI.fullmatch(path.strip(STRAY + " \xa0"))
+    if near:
+        warn_once(f"{path!r} names a local directory; for a cluster, write {near[1]}://{near[2]}")
+    return near is not None
 
 
 def _decode(text: str, uri: str) -> str:

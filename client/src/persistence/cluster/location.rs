@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::WAIT;
-use crate::base::{CALL_TIMEOUT_MAX, ClientConfig};
+use crate::base::{CALL_TIMEOUT_MAX, ClientConfig, warn_of_stray};
 use crate::engine::Credential;
 use crate::persistence::error::Error;
 use crate::persistence::uri::Uri;
@@ -49,6 +49,7 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
     let mut config = ClientConfig::new(endpoints);
     let namespace = uri.path.strip_prefix('/').unwrap_or(&uri.path);
     if !namespace.is_empty() {
+        warn_of_stray("namespace", namespace);
         config.namespace = namespace.to_owned();
     } else if let Some(own) = credential.and_then(|it| it.file().namespace.clone()) {
         config.namespace = own;

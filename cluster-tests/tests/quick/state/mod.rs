@@ -8,4 +8,5 @@ mod follow;
 mod json;
 pub(crate) mod races;
 mod removal;
+mod stray;
 pub(crate) mod watch;

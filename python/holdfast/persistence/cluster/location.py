@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass
 
 from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, namespace_of, path_of
+from holdfast._engine.stray import warn_of_stray
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -57,6 +58,7 @@ class Location:
                 known = f"the parameters are {others} and timeout_s"
                 raise uri.bad(f"unknown parameter {name!r}; {known}")
         path = _path(uri, file) if is_secured else None
+        warn_of_stray("namespace", uri.path[1:])
         return cls(tuple(endpoints), uri.path[1:] or namespace_of(path), wait, path)
 
     @property
