@@ -209,10 +209,7 @@ impl Plan {
     fn want(&mut self, place: usize, key: String, line: u64, bytes: Vec<u8>) -> Result<(), Bad> {
         let values = &mut self.objects[place].values;
         if let Some(earlier) = values.get(&key).filter(|earlier| earlier.bytes != bytes) {
-            return Err(Bad {
-                line,
-                what: format!("line {} has another value for this key", earlier.line),
-            });
+            return Err(transfer::repeated_key(line, earlier.line));
         }
         values.entry(key).or_insert(Wanted { line, bytes, action: Some(Action::Create) });
         Ok(())

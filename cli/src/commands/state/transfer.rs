@@ -10,6 +10,7 @@ use std::io::{self, BufReader, BufWriter};
 use std::path::Path;
 
 use holdfast_client::{Error, Row, State};
+use holdfast_proto::secrets::sha256;
 use serde_json::{Value, json};
 
 use super::limits::Line;
@@ -132,9 +133,17 @@ async fn import_values(
 ) -> Outcome<Exit> {
     let bad = |bad: Bad| damaged(name, &bad).help("nothing was imported; correct that line");
     let mut check = Lines::new(BufReader::new(&mut file));
+    // The first line of each key, and a hash of its value, because the values may not fit into memory.
+    let mut first = HashMap::new();
     while let Some(value) = value_file::next(&mut check).map_err(bad)? {
         Line { file: name, number: value.line }.check_value(&value)?;
+        let hash = sha256(value.json.as_bytes());
+        let (earlier, its) = *first.entry((value.object, value.key)).or_insert((value.line, hash));
+        if its != hash {
+            return Err(bad(repeated_key(value.line, earlier)));
+        }
     }
+    drop(first);
 
     file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
     let mut lines = Lines::new(BufReader::new(&mut file));
@@ -203,6 +212,11 @@ pub(super) fn imported_text(counts: &Counts, written: u64) -> String {
 pub(super) fn import_json(rows: u64, written: u64, from: Value) -> Value {
     let (rows, written) = (rows.to_string(), written.to_string());
     json!({ "schema": "holdfast.import/v1", "rows": rows, "written": written, "from": from })
+}
+
+/// The fault of a line that gives the key of an `earlier` line another value.
+pub(super) fn repeated_key(line: u64, earlier: u64) -> Bad {
+    Bad { line, what: format!("line {earlier} has another value for this key") }
 }
 
 pub(super) fn damaged(name: &str, bad: &Bad) -> Failure {
