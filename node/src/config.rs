@@ -62,6 +62,8 @@ pub struct Config {
     pub peer_addr: SocketAddr,
     /// The host:port advertised to clients, if it differs from `client_addr`.
     pub advertise_client: Option<String>,
+    /// The host name for which the list of a seeded node had no single entry. Only errors use it.
+    pub unlisted_host: Option<String>,
     /// The host:port advertised to other nodes, if it differs from `peer_addr`.
     pub advertise_peer: Option<String>,
     /// Additional names and addresses that HTTP clients may use for this node, such as a proxy's.
@@ -124,6 +126,7 @@ impl Config {
             client_addr: SocketAddr::new(loopback, CLIENT_PORT),
             peer_addr: SocketAddr::new(loopback, PEER_PORT),
             advertise_client: None,
+            unlisted_host: None,
             advertise_peer: None,
             allow_host: Vec::new(),
             peer_source_addr: None,

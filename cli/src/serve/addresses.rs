@@ -25,6 +25,7 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
         if config.advertise_client.is_none() && client.is_none_or(|at| at.ip().is_unspecified()) {
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             config.advertise_client = name_of(&host, names).cloned();
+            config.unlisted_host = config.advertise_client.is_none().then_some(host);
         }
         client = client.or_else(|| listener(config.advertise_client.as_ref()?));
     }
@@ -95,6 +96,10 @@ pub(crate) fn check(config: &Config) -> Outcome<()> {
             )
             .cause("this node must tell others which address to use")
             .help(format!("give that address: --advertise-{which} HOST:{}", addr.port()));
+            let unlisted = config.unlisted_host.iter().map(|host| {
+                format!("--join does not have exactly one entry for this node's host name, {host}")
+            });
+            let failure = unlisted.fold(failure, Failure::and_cause);
             let is_bare = config.start == Start::Existing && container::is_inside();
             return Err(if is_bare { container::with_ways_in(failure) } else { failure });
         }

@@ -185,7 +185,12 @@ fn names(config: &Config) -> Result<(BTreeSet<String>, String), ServeError> {
     }
     let name = config.client_endpoint(config.client_addr);
     if !names.contains(&name) {
-        let what = format!("--join does not list this node's name, {name}");
+        let what = match &config.unlisted_host {
+            Some(host) => {
+                format!("--join does not have exactly one entry for this node's host name, {host}")
+            }
+            None => format!("--join does not list this node's name, {name}"),
+        };
         let help =
             "list all nodes, and give --advertise-client this node's name, spelt as in the list";
         return Err(bad_config(&what, help));

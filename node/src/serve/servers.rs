@@ -69,11 +69,13 @@ impl Servers {
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
+        let for_clients = config.client_endpoint(client.local_addr().map_err(ServeError::socket)?);
+        let peer_routes = grpc::peer::routes::peer_routes(gate, &for_clients);
         // The peer server runs until dropped. A stopping node must keep receiving entries from the next leader, because
         // the last reads of the node's clients wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
-            origin_check::around_peers(guard.clone(), grpc::peer::routes::peer_routes(gate)),
+            origin_check::around_peers(guard.clone(), peer_routes),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));

@@ -30,7 +30,19 @@ impl Sockets {
     pub(super) fn bind(config: &Config) -> Result<Sockets, ServeError> {
         let bind =
             |addr| listen(addr, TcpSocket::new_v6).map_err(|error| ServeError::bind(addr, &error));
-        Ok(Sockets { client: bind(config.client_addr)?, peer: bind(config.peer_addr)? })
+        let (client, peer) = (config.client_addr, config.peer_addr);
+        let is_everywhere = client.ip().is_unspecified() || peer.ip().is_unspecified();
+        let is_shared = client.port() == peer.port() && (client.ip() == peer.ip() || is_everywhere);
+        let explain = |error: ServeError| match is_shared && error.code() == "port-in-use" {
+            true => ServeError::new(
+                error.code(),
+                error.what(),
+                "this node has that port both for clients and for other nodes",
+                "a node needs two ports; change --peer-addr or --client-addr",
+            ),
+            false => error,
+        };
+        Ok(Sockets { client: bind(client)?, peer: bind(peer).map_err(explain)? })
     }
 
     pub(super) fn endpoints(&self, config: &Config) -> Result<Endpoints, ServeError> {

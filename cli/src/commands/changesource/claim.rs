@@ -48,7 +48,9 @@ async fn claim_plainly(connection: &Connection, name: &str, master: &str) -> Out
         && sources.waiting(id).await.is_ok_and(|queue| queue.is_some_and(|it| it.is_empty()))
     {
         let take = shell::command("changesource move", &[name, master], &[]);
-        return Err(owned(name, owner).help(format!("wait for it, or take it: {take}")));
+        return Err(
+            owned(name, owner).help(format!("have its owner release it, or take it: {take}"))
+        );
     }
     Ok((granted(name, master, claimed)?, has_lease))
 }
@@ -142,7 +144,9 @@ pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64
 /// The error for a change source that has another owner.
 pub(super) fn owned(name: &str, owner: &Claimant) -> Failure {
     let what = format!("{name} is owned by {} ({})", owner.master_name, claim_text(owner));
-    Failure::new(Code::Claimed, what)
+    let cause =
+        owner.lease.is_none().then(|| "a claim without a lease never ends by itself".into());
+    Failure { cause, ..Failure::new(Code::Claimed, what) }
         .field("owner", &owner.master_name)
         .field("fence", owner.token)
         .field("lease_remaining_ms", millis(owner.lease_remaining))

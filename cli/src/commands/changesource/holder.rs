@@ -14,7 +14,7 @@ use super::claim::{claim_text, name_taken, owned};
 use super::claim_args::ClaimArgs;
 use crate::cluster::{CallArgs, Connection};
 use crate::commands::guarded::{self, Grant, Job, Signals, Timing, Wait, program};
-use crate::output::{Code, Exit, Outcome, Output};
+use crate::output::{Code, Exit, Outcome, Output, shell};
 
 struct Holder<'a> {
     connection: &'a Connection,
@@ -140,6 +140,11 @@ impl Holder<'_> {
     async fn report(&self, missed: Missed) -> Outcome<Exit> {
         Err(match missed {
             Missed::Busy(_) if self.args.quiet => return Ok(Exit::No),
+            Missed::Busy(owner @ Claimant { lease: None, .. }) => {
+                let release = shell::command("changesource release", &[self.source], &[]);
+                owned(self.source, &owner)
+                    .help(format!("if its owner has stopped, end it: {release}"))
+            }
             Missed::Busy(owner) => {
                 owned(self.source, &owner).help("to stand by for it, raise --wait or leave it out")
             }

@@ -1,16 +1,21 @@
 //! Finds out whether the user's command can be started, without starting it.
 
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::fs::{File, Metadata};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-use crate::output::{Code, Failure, Outcome};
+use crate::output::{Code, Failure, Outcome, shell};
 
 /// Where glibc looks if `PATH` is not set; see exec(3).
 const PATH_DEFAULT: &str = "/bin:/usr/bin";
+/// How much of a script's first line Linux reads; see execve(2).
+const SHEBANG_BYTES_MAX: u64 = 256;
 
 /// Fails unless execvp(3) would find an executable file of this name.
 pub(crate) fn check(name: &OsStr) -> Outcome<()> {
@@ -37,9 +42,53 @@ pub(crate) fn path_with_holdfast() -> Option<OsString> {
 
 /// The error for a command that cannot be started.
 pub(super) fn cannot_run(name: &OsStr, error: &io::Error) -> Failure {
-    Failure::new(Code::CommandFailed, format!("cannot run {}", name.display()))
-        .cause(error.to_string())
-        .help("write the program and its arguments behind --; for a shell line, use sh -c '…'")
+    let failure = Failure::new(Code::CommandFailed, format!("cannot run {}", name.display()));
+    match places(name).iter().find_map(|path| defect(path)) {
+        Some((cause, help)) => failure.cause(cause).help(help),
+        None => failure
+            .cause(error.to_string())
+            .help("write the program and its arguments behind --; for a shell line, use sh -c '…'"),
+    }
+}
+
+/// Why a file that exists cannot be started, and what to do about it.
+fn defect(path: &Path) -> Option<(String, String)> {
+    let (found, word) = (path.metadata().ok().filter(Metadata::is_file)?, shell::path(path));
+    if found.mode() & 0o111 == 0 {
+        return Some((format!("{word} is not executable"), format!("allow that: chmod +x {word}")));
+    }
+    let missing = missing_interpreter(path)?;
+    Some(match missing.ends_with('\r') {
+        true => (
+            format!(
+                "the first line of {word} ends with CRLF, so it names the interpreter {missing:?}"
+            ),
+            format!("convert its line ends: sed -i 's/\\r$//' {word}"),
+        ),
+        false => (
+            format!(
+                "the first line of {word} names the interpreter {missing:?}, which does not exist"
+            ),
+            "install it, or correct that line".to_owned(),
+        ),
+    })
+}
+
+/// The interpreter in a script's first line, if it does not exist. The kernel then says that the script does not exist.
+fn missing_interpreter(script: &Path) -> Option<String> {
+    let mut head = Vec::new();
+    File::open(script).ok()?.take(SHEBANG_BYTES_MAX).read_to_end(&mut head).ok()?;
+    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    let name = str::from_utf8(line).ok()?.split([' ', '\t']).find(|word| !word.is_empty())?;
+    (!Path::new(name).exists()).then(|| name.to_owned())
+}
+
+/// The files that execvp(3) tries for this name.
+fn places(name: &OsStr) -> Vec<PathBuf> {
+    match name.as_encoded_bytes().contains(&b'/') {
+        true => vec![name.into()],
+        false => env::split_paths(&search_path()).map(|directory| directory.join(name)).collect(),
+    }
 }
 
 fn search_path() -> OsString {
@@ -50,5 +99,10 @@ fn check_file(path: &Path) -> io::Result<()> {
     if !path.metadata()?.is_file() {
         return Err(Errno::ACCESS.into());
     }
-    Ok(access(path, Access::EXEC_OK)?)
+    access(path, Access::EXEC_OK)?;
+    // Any other interpreter may still be installed before a standby takes over.
+    match missing_interpreter(path).is_some_and(|name| name.ends_with('\r')) {
+        true => Err(Errno::NOENT.into()),
+        false => Ok(()),
+    }
 }

@@ -1,14 +1,18 @@
 //! Serves the peer service over the network (not in simulation), and checks each caller's TLS key first.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::middleware::{from_fn_with_state, map_request_with_state, map_response};
+use axum::middleware::{Next, from_fn_with_state, map_request_with_state, map_response};
 use axum::response::Response;
 use http_body_util::BodyExt as _;
 use tonic::service::Routes;
+use tonic::{Code, Status};
 
 use super::gate::Gate;
 use super::service;
+use crate::grpc::status::to_stranger;
 use crate::grpc::{access, predecode};
 use crate::raft::network::keys;
 
@@ -18,13 +22,31 @@ const TRANSFERS: [&str; 3] = ["/StreamAppend", "/InstallSnapshot", "/Forward"];
 const FRAME_BYTES_MIN: u64 = 8 << 10;
 
 /// The routes of all calls that other nodes may make. Each answer includes this node's identity.
-pub(crate) fn peer_routes(gate: &Gate) -> Routes {
+pub(crate) fn peer_routes(gate: &Gate, client_endpoint: &str) -> Routes {
     let router = Routes::new(service::new(gate)).into_axum_router();
     let members_only = from_fn_with_state(gate.clone(), access::peers::check);
     let receive = map_request_with_state(gate.clone(), receive);
+    let advice = format!("this is the peer port of a node; its client port is {client_endpoint}");
+    let no_clients = from_fn_with_state((gate.clone(), Arc::<str>::from(advice)), refuse_clients);
     let gate = gate.clone();
     let sign = map_response(move |response: Response| std::future::ready(gate.sign(response)));
-    Routes::from(router.layer(receive).layer(sign).layer(members_only))
+    Routes::from(router.layer(receive).layer(sign).layer(members_only).layer(no_clients))
+}
+
+/// Tells a client that has the wrong port where to go. Other checks would blame its credential or the node's release.
+async fn refuse_clients(
+    State((gate, advice)): State<(Gate, Arc<str>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !request.uri().path().starts_with("/holdfast.v1.") {
+        return next.run(request).await;
+    }
+    // Clients act on these codes, which they would also get without this advice.
+    match gate.security().is_secured() {
+        true => Status::unauthenticated(&*advice).into_http(),
+        false => to_stranger(Code::Unimplemented, "UNIMPLEMENTED", &advice).into_http(),
+    }
 }
 
 /// The bytes are counted first, because `predecode` holds them back until their message is complete.

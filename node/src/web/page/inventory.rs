@@ -51,6 +51,8 @@ pub(super) struct Source {
     pub(super) waiting: usize,
     /// Whether the owner has a lease, and nobody waits. Buildbot's sites have their own warning for that.
     pub(super) lacks_standby: bool,
+    /// Whether the claim has no lease, and so never fails over.
+    pub(super) lacks_lease: bool,
     /// The searchable text, in lower case.
     pub(super) words: String,
 }
@@ -149,6 +151,9 @@ impl Reader<'_> {
                 waiters: waiters.take(PARTIES_MAX).cloned().collect(),
                 waiting: leases.len(),
                 lacks_standby: leases.is_empty() && owner.is_some_and(|it| !it.has_status()),
+                lacks_lease: record
+                    .and_then(|it| it.claimant.as_ref())
+                    .is_some_and(|it| it.lease.is_none()),
                 words: words([&report.name].into_iter().chain(&report.master).chain(&group)),
                 group,
                 report,

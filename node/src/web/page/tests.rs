@@ -199,6 +199,23 @@ impl Site {
     }
 }
 
+#[test]
+fn a_claim_without_a_lease_is_marked() {
+    let mut site = Site::new();
+    let lease = site.master("a");
+    site.source("git", &[]);
+    site.source("svn", &[lease]);
+    let find = masters::Command::FindId { namespace: namespace(), name: "hand".to_owned() };
+    let Reply::Masters(masters::Reply::Id(master)) = site.apply(Command::Masters(find)) else {
+        panic!("no id")
+    };
+    let (namespace, master) = (namespace(), Some(master));
+    let claim = changesources::Command::SetMaster { namespace, changesource: 1, master };
+    site.apply(Command::ChangeSources(claim));
+    let words = site.says("", &["git hand", "no lease", "svn a"]);
+    assert_eq!(words.matches("no lease").count(), 1, "{words}");
+}
+
 // guarantee: status-without-quorum
 #[test]
 fn a_healthy_cluster_is_shown_in_order() {
