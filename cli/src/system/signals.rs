@@ -55,7 +55,7 @@ impl IgnoredSignals {
 /// ignored signal stays ignored.
 pub(crate) async fn noting_interruption<T>(
     output: Output,
-    stays: &str,
+    stays: impl std::fmt::Display,
     rest: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
     // These commands also work without /proc.

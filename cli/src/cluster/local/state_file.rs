@@ -70,8 +70,8 @@ pub(crate) struct LocalNode {
     /// Whether Holdfast created the data directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
     pub(crate) log: PathBuf,
-    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster. If
-    /// its data directory was wiped, the node therefore reports the loss instead of initialising the directory again.
+    /// Whether a command has seen the node as a voter at these ports. Such a node is started without the flags that join
+    /// a cluster, and never with an empty directory.
     pub(crate) joined: bool,
     /// The node's most recently started process. `None` after a command has stopped the process.
     pub(crate) process: Option<ProcessId>,
@@ -85,11 +85,6 @@ impl LocalNode {
 
     pub(crate) fn state(&self) -> ProcessState {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
-    }
-
-    /// Whether the data directory has been set up for a node.
-    pub(crate) fn has_data(&self) -> bool {
-        has_identity(&self.data_dir)
     }
 
     /// The node's pid, if it has a process.
@@ -198,6 +193,12 @@ impl LocalCluster {
     /// The client endpoints of all nodes, including stopped ones.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.endpoint.clone()).collect()
+    }
+
+    /// The client endpoints of the nodes that are neither stopped nor paused.
+    pub(crate) fn running_endpoints(&self) -> Vec<String> {
+        let running = self.nodes.iter().filter(|node| node.state() == ProcessState::Running);
+        running.map(|node| node.endpoint.clone()).collect()
     }
 
     fn no_such_node(&self, id: u64) -> Failure {

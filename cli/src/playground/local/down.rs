@@ -1,6 +1,5 @@
 //! `holdfast down`: stops every master and node, gracefully if possible. With `--purge`, also deletes their data.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -9,8 +8,11 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::control::{Ended, STOP_WITHIN, stop_all};
+use super::survey::Survey;
 use super::{masters, network};
+use crate::cluster::Probe;
 use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, Lock, Places, ProcessState};
+use crate::cluster::probe::NODE_WITHIN;
 use crate::output::{Failure, Outcome, Output, Progress};
 use crate::system::noting_interruption;
 use crate::words::{human, listed, millis, node_name};
@@ -64,7 +66,7 @@ async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
         return Ok(());
     };
     let waiting = Progress::start(output, "waiting for the nodes to stop");
-    let mut stopped = Stopped::default();
+    let (outside, mut stopped) = (outside_members(&cluster).await, Stopped::default());
     stop_processes(places, &cluster, &mut stopped).await?;
     // Another command may have started processes meanwhile. Under the lock, it starts no more.
     let lock = Lock::take(places).await?;
@@ -78,6 +80,10 @@ async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
             let within = human(STOP_WITHIN);
             output.note(&format!("{name} did not stop within {within} and was killed"));
         }
+    }
+    for member in outside {
+        output
+            .note(&format!("{member} was not stopped, because this local cluster does not run it"));
     }
     forget_processes(&mut cluster);
     cluster.save(places, &lock)?;
@@ -105,6 +111,17 @@ async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
         answer
     });
     Ok(())
+}
+
+/// Names the members that this local cluster does not run, as the first node to answer lists them.
+async fn outside_members(cluster: &LocalCluster) -> Vec<String> {
+    let probe = Probe::eager(&cluster.running_endpoints());
+    let seen =
+        probe.until(NODE_WITHIN, |seen, has_all| has_all || seen.values().any(Result::is_ok));
+    let members =
+        seen.await.into_values().flatten().next().map(|it| it.members).unwrap_or_default();
+    let outside = Survey::of(cluster.clone()).outside(&members).into_iter();
+    outside.map(|it| format!("{} at {}", node_name(it.node_id), it.client_endpoint)).collect()
 }
 
 fn stopped_text(ended: &[(String, Ended)], took: Duration) -> String {
@@ -161,16 +178,15 @@ fn forget_processes(cluster: &mut LocalCluster) {
 /// Deletes the directories that this cluster made and no other uses. Then deletes their parent if that is empty.
 async fn purge_data(places: &Places, cluster: &LocalCluster) -> Outcome<Purged> {
     let others = LocalCluster::others(places);
-    let is_ours = |dir: &PathBuf| {
-        let is_made = cluster.nodes.iter().any(|node| node.made_here && node.data_dir == *dir);
-        let is_shared = others.iter().flat_map(|it| &it.nodes).any(|node| node.data_dir == *dir);
-        (is_made || cluster.retired.contains(dir)) && !is_shared
-    };
-    let mut all = BTreeSet::from_iter(cluster.retired.iter().cloned());
-    all.extend(cluster.nodes.iter().map(|node| node.data_dir.clone()));
-    all.extend(cluster.stored_nodes().into_iter().map(|id| cluster.data_dir.join(node_name(id))));
-    all.retain(|dir| dir.try_exists().unwrap_or(true));
-    let (deleted, kept): (Vec<_>, _) = all.into_iter().partition(is_ours);
+    let is_shared =
+        |dir: &PathBuf| others.iter().flat_map(|it| &it.nodes).any(|node| node.data_dir == *dir);
+    let (survey, mut deleted, mut kept) = (Survey::of(cluster.clone()), Vec::new(), Vec::new());
+    for (dir, is_made) in survey.directories() {
+        match is_made && !is_shared(dir) {
+            true => deleted.push(dir.clone()),
+            false => kept.push(dir.clone()),
+        }
+    }
     for dir in &deleted {
         delete(dir).await?;
     }

@@ -1,43 +1,63 @@
 //! `holdfast local join`: adds a real node, which joins as a learner and becomes a voter.
 
+use std::cell::Cell;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::network;
-use super::ports::{self, Pair};
-use super::ready::{self, Startup};
+use super::launch::Launch;
+use super::ready;
 use super::report::NodeLine;
-use super::spawn::{Start, Started, spawn};
-use crate::cluster::local::{LocalCluster, Lock, Places, ProcessState};
-use crate::cluster::probe::NODE_WITHIN;
+use super::survey::{Standing, Survey};
+use crate::cluster::Probe;
+use crate::cluster::local::{LocalCluster, Lock, Places};
 use crate::cluster::status::look;
-use crate::cluster::{Connection, Probe};
-use crate::output::{Code, Failure, Outcome, Output, Progress};
+use crate::output::{Failure, Outcome, Output, Progress};
+use crate::system::noting_interruption;
 use crate::words::{can_fail, human, millis, node_name};
+
+/// The node that joins, from the time when the state file lists it. Displays what an interruption leaves.
+struct Newcomer<'a> {
+    places: &'a Places,
+    id: Cell<Option<u64>>,
+}
+
+impl fmt::Display for Newcomer<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(id) = self.id.get() else { return f.write_str("no node was added") };
+        let (name, flag) = (node_name(id), self.places.name_flag());
+        write!(
+            f,
+            "{name} stays and becomes a voter: by itself if it runs, or else at the next holdfast up{flag}"
+        )
+    }
+}
 
 /// Adds a node, and waits until it is a voter and has caught up with the leader.
 pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
-    let begin = Instant::now();
-    require_quorum(places, timeout, output).await?;
-    let (cluster, id, mut started) = launch(places).await?;
-    let waiting = Progress::start(output, format!("waiting for {} to vote", node_name(id)));
-    let deadline = begin + timeout;
-    let probe = Probe::eager(&cluster.endpoints());
-    let mut startup = Startup { probe, started: &mut started, deadline, is_fixed: false };
-    let joined = async {
-        startup.until_votes(id).await?;
-        let revision = ready::write(&cluster.endpoints(), deadline).await?;
-        startup.until_applied(id, revision).await
+    let newcomer = Newcomer { places, id: Cell::new(None) };
+    noting_interruption(output, &newcomer, join(&newcomer, timeout, output)).await
+}
+
+async fn join(newcomer: &Newcomer<'_>, timeout: Duration, output: Output) -> Outcome<()> {
+    let (begin, places) = (Instant::now(), newcomer.places);
+    let (deadline, started) = (begin + timeout, Vec::new());
+    let mut launch = Launch { places, output, deadline, is_fixed: false, started };
+    let (id, line) = loop {
+        let chosen = choose(&mut launch).await;
+        let (id, lock) = chosen.map_err(|it| it.and_help("no node was added"))?;
+        newcomer.id.set(Some(id));
+        let failure = match bring_in(&mut launch, id, lock).await {
+            Ok(line) => break (id, line),
+            Err(failure) => failure,
+        };
+        if let Err(failure) = launch.give_up_refused(failure).await {
+            return Err(take_back(&launch, id, failure).await?);
+        }
+        newcomer.id.set(None);
     };
-    let seen = match joined.await {
-        Ok(seen) => seen,
-        Err(failure) => return Err(take_back(places, id, failure).await?),
-    };
-    drop(waiting);
-    note_joined(places, id).await?;
-    let line = NodeLine::of(cluster.node(id)?, &seen);
-    let status = look(&startup.probe).await;
+    let status = look(&Probe::eager(&LocalCluster::require(places)?.endpoints())).await;
     let (answering, voters, can_lose) =
         (status.voters_answering(), status.voters().count(), status.can_lose);
     let took = begin.elapsed();
@@ -64,89 +84,57 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     Ok(())
 }
 
-/// Fails without a quorum. A node that started now would join whenever the quorum returns.
-async fn require_quorum(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
-    let endpoints = running(places, &LocalCluster::require(places)?)?;
-    let connection = Connection::to(endpoints, ready::NAMESPACE, timeout.max(NODE_WITHIN));
-    let _waiting = Progress::start(output, "waiting for a quorum");
-    let confirmed = connection.call(connection.client.cluster().members()).await;
-    confirmed.map(drop).map_err(|failure| failure.and_help("no node was added"))
+/// Returns a stopped node whose join is unfinished, or else lists a new one. Fails without a quorum, because a node that
+/// started now would join whenever the quorum returns.
+async fn choose(launch: &mut Launch<'_>) -> Outcome<(u64, Lock)> {
+    let waiting = Progress::start(launch.output, "waiting for a quorum");
+    let survey = Survey::ask(launch.places, launch.time_left()).await?;
+    drop(waiting);
+    launch.retire_removed(&survey).await?;
+    let lock = Lock::take(launch.places).await?;
+    let mut cluster = LocalCluster::require(launch.places)?;
+    let unfinished = survey.nodes(&[Standing::HalfJoined]);
+    let stopped = |id| cluster.node(id).is_ok_and(|node| node.pid().is_none());
+    let Some(node) = unfinished.into_iter().find(|node| stopped(node.id)) else {
+        return Ok((launch.add(&mut cluster, &lock, survey.members())?, lock));
+    };
+    let name = node.name();
+    launch.output.note(&format!("finishing the join of {name}, which an earlier command began"));
+    Ok((node.id, lock))
 }
 
-/// The endpoints of the running nodes. Fails if no node runs.
-fn running(places: &Places, cluster: &LocalCluster) -> Outcome<Vec<String>> {
-    let running: Vec<String> = cluster
-        .nodes
-        .iter()
-        .filter(|node| node.state() == ProcessState::Running)
-        .map(|node| node.endpoint.clone())
-        .collect();
-    if running.is_empty() {
-        return Err(Failure::new(
-            Code::NotRunning,
-            format!("no node of the local cluster {} is running", places.name),
-        )
-        .help(format!("start it first: holdfast up{}", places.name_flag())));
-    }
-    Ok(running)
+/// Starts the node under the lock, so that no other join chooses it. Waits until it votes and has applied a test write.
+async fn bring_in(launch: &mut Launch<'_>, id: u64, lock: Lock) -> Outcome<NodeLine> {
+    let mut cluster = LocalCluster::require(launch.places)?;
+    launch.start(&mut cluster, &lock, |_, node| node.id == id).await?;
+    drop(lock);
+    let _waiting = Progress::start(launch.output, format!("waiting for {} to vote", node_name(id)));
+    let (node, deadline) = (std::slice::from_ref(cluster.node(id)?), launch.deadline);
+    let mut startup = launch.startup(&cluster);
+    startup.until_recorded(node).await?;
+    startup.until_votes(id).await?;
+    let revision = ready::write(&cluster.endpoints(), deadline).await?;
+    let seen = startup.until_applied(id, revision).await?;
+    launch.note_joined(node).await?;
+    Ok(NodeLine::of(&node[0], &seen))
 }
 
-/// Starts the new node, which gets the next node id.
-async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
-    let lock = Lock::take(places).await?;
-    let mut cluster = LocalCluster::require(places)?;
-    let running = running(places, &cluster)?;
-    let (client_port, peer_port) = next_ports(&cluster)?;
-    let id = cluster.add(places, client_port, peer_port);
-    let node = cluster.node(id)?;
-    if !node.made_here {
-        let dir = node.data_dir.display();
-        return Err(Failure::new(Code::ForeignDirectory, format!("{dir} is not empty"))
-            .cause("a node that joins needs an empty directory")
-            .help("move it away, and join again"));
-    }
-    network::ensure(places, &mut cluster, &lock).await?;
-    let links = cluster.links;
-    let started = vec![spawn(cluster.node_mut(id)?, &Start::Join(running), links)?];
-    cluster.save(places, &lock)?;
-    Ok((cluster, id, started))
-}
-
-/// Picks ports that are ten higher than the last node's ports, as `up` does. If those ports are taken, picks any free
-/// ports.
-fn next_ports(cluster: &LocalCluster) -> Outcome<Pair> {
-    let last = cluster.nodes.iter().filter_map(|node| ports::of(&node.endpoint)).max();
-    let behind = last.and_then(|last| ports::behind(last).ok());
-    match behind {
-        Some(pair) if ports::require_free(&[pair.0, pair.1]).is_ok() => Ok(pair),
-        _ => ports::pick_free(1).map(|pairs| pairs[0]),
-    }
-}
-
-async fn note_joined(places: &Places, id: u64) -> Outcome<()> {
-    let lock = Lock::take(places).await?;
-    let mut cluster = LocalCluster::require(places)?;
-    cluster.node_mut(id)?.joined = true;
-    cluster.save(places, &lock)
-}
-
-/// Removes a node from the state file if it exited before joining. A running node is left to finish joining.
-/// Returns the error with advice for that case.
-async fn take_back(places: &Places, id: u64, failure: Failure) -> Outcome<Failure> {
-    let (name, flag) = (node_name(id), places.name_flag());
-    let lock = Lock::take(places).await?;
-    let mut cluster = LocalCluster::require(places)?;
-    let node = cluster.node(id)?.clone();
-    if node.state() != ProcessState::Stopped {
-        return Ok(failure.field("node", &name).help(format!(
-            "{name} keeps running and joins when it can, so do not join again; see holdfast ps{flag}"
+/// Takes back a node that has ended before it became a member. Returns the error with what stays.
+async fn take_back(launch: &Launch<'_>, id: u64, failure: Failure) -> Outcome<Failure> {
+    let (name, flag) = (node_name(id), launch.places.name_flag());
+    let remove = format!("holdfast members remove {name}{flag}");
+    if launch.take_back(id).await? {
+        return Ok(failure.and_help(format!(
+            "{name} has ended, and its data was deleted; if it is listed as a member: {remove}"
         )));
     }
-    cluster.nodes.retain(|node| node.id != id);
-    cluster.save(places, &lock)?;
-    // Leftover files are harmless, because the node id is never reused.
-    let _left = std::fs::remove_dir_all(&node.data_dir);
-    Ok(failure.and_help(format!(
-        "{name} has ended, and its data was deleted; if it is listed as a member: holdfast members remove {name}{flag}"
-    )))
+    let failure = failure.field("node", &name);
+    Ok(match LocalCluster::require(launch.places)?.node(id)?.pid() {
+        Some(_) => failure.help(format!(
+            "{name} keeps running and joins when it can, so do not join again; see holdfast ps{flag}"
+        )),
+        None => failure.and_help(format!(
+            "{name} has ended as a member; holdfast up{flag} starts it again, or remove it: {remove}"
+        )),
+    })
 }

@@ -1,7 +1,7 @@
 //! The commands of the local cluster: real nodes and masters on this machine, for trying, breaking and testing.
 //!
-//! `spawn` starts a node, `ready` waits for nodes, and `network` is the proxy between them. `cluster::local` keeps the
-//! record of the cluster between commands.
+//! `survey` finds out what each node is, and `launch` acts on that. `spawn` starts a node, `ready` waits for nodes, and
+//! `network` is the proxy between them. `cluster::local` keeps the record of the cluster between commands.
 //!
 //! Invariants:
 //! - Nodes and masters outlive the command that started them.
@@ -12,6 +12,7 @@ mod control;
 pub(crate) mod down;
 pub(crate) mod failover;
 pub(crate) mod join;
+mod launch;
 pub(crate) mod logs;
 pub(crate) mod masters;
 pub(crate) mod network;
@@ -23,6 +24,7 @@ pub(crate) mod ready;
 pub(crate) mod report;
 mod roll;
 pub(crate) mod spawn;
+mod survey;
 mod target;
 pub(crate) mod up;
 
@@ -129,8 +131,13 @@ pub(crate) enum LocalVerb {
 /// Runs `holdfast local …`.
 pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
     let places = Places::of(&args.local.name)?;
+    let done = carry_out(&places, &args.verb, output);
+    // A join says itself what stays.
+    if matches!(args.verb, LocalVerb::Join { .. }) {
+        return done.await;
+    }
     let stays = format!("nothing is undone; see what runs: holdfast ps{}", places.name_flag());
-    noting_interruption(output, &stays, carry_out(&places, &args.verb, output)).await
+    noting_interruption(output, &stays, done).await
 }
 
 async fn carry_out(places: &Places, verb: &LocalVerb, output: Output) -> Outcome<Exit> {

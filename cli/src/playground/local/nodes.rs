@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::control::{Ended, Process, stop_all};
+use super::launch::Launch;
 use super::network;
 use super::patience::{PATIENCE, patiently};
 use super::ready::Startup;
-use super::spawn::{Start, Started, spawn};
 use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState};
 use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
-use crate::words::NodeRef;
+use crate::words::{NodeRef, node_name};
 
 /// Looks up the node that the user named, by id or as `leader`. Fails if its process has stopped.
 pub(super) async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode> {
@@ -69,40 +69,20 @@ pub(crate) async fn start_within(
     timeout: Option<Duration>,
     output: Output,
 ) -> Outcome<LocalNode> {
-    let (node, mut started) = launch(places, id).await?;
-    let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
-    let probe = Probe::eager(std::slice::from_ref(&node.endpoint));
-    let deadline = Instant::now() + timeout.unwrap_or(PATIENCE);
-    Startup { probe, started: &mut started, deadline, is_fixed: timeout.is_none() }
-        .until_answers(id)
-        .await?;
-    Ok(node)
-}
-
-async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
-    let others: Vec<String> = cluster
-        .nodes
-        .iter()
-        .filter(|node| node.id != id && node.joined)
-        .map(|node| node.endpoint.clone())
-        .collect();
-    network::ensure(places, &mut cluster, &lock).await?;
-    let links = cluster.links;
-    let node = cluster.node_mut(id)?;
-    if node.state() != ProcessState::Stopped {
-        return Err(already_running(places, &node.name()));
+    if cluster.node(id)?.state() != ProcessState::Stopped {
+        return Err(already_running(places, &node_name(id)));
     }
-    let start = match node.joined {
-        true => Start::Existing,
-        false if others.is_empty() => Start::Form,
-        false => Start::Join(others),
-    };
-    let started = vec![spawn(node, &start, links)?];
-    let node = node.clone();
-    cluster.save(places, &lock)?;
-    Ok((node, started))
+    let (deadline, is_fixed) = (Instant::now() + timeout.unwrap_or(PATIENCE), timeout.is_none());
+    let mut launch = Launch { places, output, deadline, is_fixed, started: Vec::new() };
+    launch.start(&mut cluster, &lock, |_, node| node.id == id).await?;
+    drop(lock);
+    let node = cluster.node(id)?;
+    let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
+    let endpoints = vec![node.endpoint.clone()];
+    Startup::new(endpoints, &mut launch.started, deadline, is_fixed).until_answers(id).await?;
+    Ok(node.clone())
 }
 
 /// Stops a node that was removed from the cluster, and deletes the node from the state file. Keeps the node's data

@@ -39,13 +39,26 @@ pub(crate) fn from_base(base: u16, count: u8) -> Outcome<Vec<Pair>> {
         })
 }
 
-/// The ports for a new node, which follow the ports of the last node.
-pub(crate) fn behind(last_client_port: u16) -> Outcome<Pair> {
-    from_base(last_client_port, 2).map(|pairs| pairs[1])
+/// The ports for a new node: those that follow the last node's, or else any free ones. `taken` has the ports of nodes
+/// that may be stopped.
+pub(super) fn for_new_node(last_client_port: Option<u16>, taken: &[u16]) -> Outcome<Pair> {
+    let is_free = |(client, peer): &Pair| {
+        [*client, *peer].iter().all(|port| !taken.contains(port) && try_bind(*port).is_ok())
+    };
+    // The proxy may still listen for a node that was just given up, so two pairs are tried.
+    let following = last_client_port.and_then(|last| from_base(last, 3).ok()).unwrap_or_default();
+    match following.into_iter().skip(1).find(is_free) {
+        Some(pair) => Ok(pair),
+        None => pick_besides(1, taken).map(|pairs| pairs[0]),
+    }
 }
 
 /// Finds unused ports for `count` nodes.
 pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
+    pick_besides(count, &[])
+}
+
+fn pick_besides(count: u8, taken: &[u16]) -> Outcome<Vec<Pair>> {
     let ceiling = ephemeral_min().max(FREE_MIN + BLOCK);
     let blocks = (ceiling - FREE_MIN) / BLOCK;
     let first = u16::try_from(std::process::id() % u32::from(blocks)).unwrap_or(0);
@@ -53,7 +66,9 @@ pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
     for block in (first..blocks).chain(0..first) {
         free.clear();
         let from = FREE_MIN + block * BLOCK;
-        free.extend((from..from + BLOCK).filter(|port| try_bind(*port).is_ok()));
+        free.extend(
+            (from..from + BLOCK).filter(|port| !taken.contains(port) && try_bind(*port).is_ok()),
+        );
         if free.len() >= usize::from(count) * 2 {
             return Ok(free.chunks_exact(2).take(count.into()).map(|p| (p[0], p[1])).collect());
         }
@@ -111,8 +126,14 @@ mod tests {
     #[test]
     fn ports_follow_from_the_base() {
         assert_eq!(from_base(7480, 3).unwrap(), [(7480, 7481), (7490, 7491), (7500, 7501)]);
-        assert_eq!(behind(7500).unwrap(), (7510, 7511));
         assert_eq!(from_base(65_530, 2).unwrap_err().code, Code::Usage);
+    }
+
+    #[test]
+    fn a_new_node_leaves_the_ports_of_stopped_nodes() {
+        let (client, peer) = for_new_node(None, &[]).unwrap();
+        let other = for_new_node(Some(client - STEP), &[client, peer]).unwrap();
+        assert!(![client, peer].contains(&other.0) && ![client, peer].contains(&other.1));
     }
 
     #[test]

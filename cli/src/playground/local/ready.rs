@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use holdfast_client::{Client, ClientConfig};
 
 use super::spawn::Started;
+use crate::cluster::local::LocalNode;
 use crate::cluster::probe::{self, NODE_WITHIN, NodeStatus, Seen};
 use crate::cluster::status::{Assessment, Verdict, look};
 use crate::cluster::{Probe, connect};
@@ -19,14 +20,37 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Waits for newly started nodes, and notices if one of them exits.
 #[derive(Debug)]
 pub(crate) struct Startup<'a> {
-    pub(crate) probe: Probe,
-    pub(crate) started: &'a mut Vec<Started>,
-    pub(crate) deadline: Instant,
+    endpoints: Vec<String>,
+    probe: Probe,
+    started: &'a mut [Started],
+    deadline: Instant,
     /// Whether the command has no `--timeout` that moves the deadline.
-    pub(crate) is_fixed: bool,
+    is_fixed: bool,
 }
 
-impl Startup<'_> {
+impl<'a> Startup<'a> {
+    pub(crate) fn new(
+        endpoints: Vec<String>,
+        started: &'a mut [Started],
+        deadline: Instant,
+        is_fixed: bool,
+    ) -> Self {
+        Startup { probe: Probe::eager(&endpoints), endpoints, started, deadline, is_fixed }
+    }
+
+    /// Waits for a leader that can commit. Returns false as soon as the `lost` nodes are seen to leave no majority.
+    pub(crate) async fn until_led(&mut self, lost: &[u64]) -> Outcome<bool> {
+        let lacks_majority = |status: &NodeStatus| {
+            let voters = voters(status);
+            let lost = lost.iter().filter(|id| voters.contains(id)).count();
+            lost > 0 && 2 * lost >= voters.len()
+        };
+        let is_hopeless = |seen: &[NodeStatus]| !seen.is_empty() && seen.iter().all(lacks_majority);
+        let seen =
+            self.until(|seen| if is_hopeless(seen) { Ok(()) } else { leading(seen).map(drop) });
+        Ok(!is_hopeless(&seen.await?))
+    }
+
     /// Waits until all these nodes are voters, and all voters answer and follow one leader.
     pub(crate) async fn until_all_vote(&mut self, wanted: &[u64]) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| all_vote(seen, wanted)).await
@@ -46,15 +70,21 @@ impl Startup<'_> {
         .await
     }
 
-    /// Waits until the leader has a member at each of these endpoints.
-    pub(crate) async fn until_recorded(
-        &mut self,
-        endpoints: &[String],
-    ) -> Outcome<Vec<NodeStatus>> {
+    /// Waits until the leader lists each of these nodes at its endpoint. A member elsewhere may have the same id.
+    pub(crate) async fn until_recorded(&mut self, nodes: &[LocalNode]) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| {
             let members = &leading(seen)?.members;
-            match endpoints.iter().find(|at| members.iter().all(|it| it.client_endpoint != **at)) {
-                Some(at) => Err(format!("the cluster has not recorded the address {at} yet")),
+            let is_recorded = |node: &LocalNode| {
+                members
+                    .iter()
+                    .any(|it| it.node_id == node.id && it.client_endpoint == node.endpoint)
+            };
+            match nodes.iter().find(|node| !is_recorded(node)) {
+                Some(node) => Err(format!(
+                    "the cluster does not list {} at {} yet",
+                    node.name(),
+                    node.endpoint
+                )),
                 None => Ok(()),
             }
         })
@@ -86,9 +116,9 @@ impl Startup<'_> {
             let mut ended = None;
             let seen = self.probe.until(NODE_WITHIN, |seen, _| {
                 ended = self.started.iter_mut().find_map(|node| node.ended(Code::NodeFault));
-                ended.is_some() || is_met(&answers(seen)).is_ok()
+                ended.is_some() || is_met(&of_cluster(&self.endpoints, seen)).is_ok()
             });
-            let seen = answers(&seen.await);
+            let seen = of_cluster(&self.endpoints, &seen.await);
             if let Some(failure) = ended {
                 return Err(failure);
             }
@@ -138,8 +168,11 @@ pub(crate) fn not_back(last: &Assessment) -> Failure {
     Failure::new(Code::NotReady, "not all nodes came back").cause(last.troubles())
 }
 
-fn answers(seen: &BTreeMap<String, Seen>) -> Vec<NodeStatus> {
-    seen.values().filter_map(|seen| seen.as_ref().ok().cloned()).collect()
+/// The answers of the cluster at `endpoints`. Another cluster may listen at the addresses that its members once had.
+pub(super) fn of_cluster(endpoints: &[String], seen: &BTreeMap<String, Seen>) -> Vec<NodeStatus> {
+    let own = || endpoints.iter().filter_map(|endpoint| seen.get(endpoint)?.as_ref().ok());
+    let is_ours = |it: &&NodeStatus| own().any(|own| own.header.cluster_id == it.header.cluster_id);
+    seen.values().flatten().filter(is_ours).cloned().collect()
 }
 
 /// Makes a test write to prove that the cluster can commit. Returns the write's revision.

@@ -80,6 +80,10 @@ impl Started {
         Ok(Started { name, child, log: log.to_owned(), log_begin })
     }
 
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
     pub(super) fn process(&self) -> Option<ProcessId> {
         ProcessId::of(self.child.id())
     }

@@ -187,10 +187,21 @@ async fn a_fail_over_outlasts_a_cluster_that_stalls() -> anyhow::Result<()> {
 
 #[test]
 fn its_commands_say_what_happened() -> anyhow::Result<()> {
+    transcript("local_cluster.txt")
+}
+
+#[test]
+fn its_commands_act_on_the_real_members() -> anyhow::Result<()> {
+    transcript("local_members.txt")
+}
+
+#[test]
+fn its_commands_act_on_the_real_directories() -> anyhow::Result<()> {
+    transcript("local_directories.txt")
+}
+
+fn transcript(name: &str) -> anyhow::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let script = here.join("../scripts/cluster");
-    check(
-        &here.join("tests/system/commands/local_cluster.txt"),
-        &[("SCRIPT", &script.to_string_lossy())],
-    )
+    check(&here.join("tests/system/commands").join(name), &[("SCRIPT", &script.to_string_lossy())])
 }

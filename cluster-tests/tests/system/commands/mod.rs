@@ -4,5 +4,6 @@ mod bench;
 mod foreign_files;
 mod local_cluster;
 mod local_masters;
+mod local_verbs;
 mod slow_lookups;
 mod unusual_hosts;

@@ -38,6 +38,19 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Reads the identity of a directory without locking or changing it; `None` if the directory has none.
+    ///
+    /// # Errors
+    /// If IDENTITY cannot be read, is damaged, or has a newer format.
+    pub fn read(dir: &Path) -> Result<Option<Identity>, DirError> {
+        Ok(Written::read(dir)?.map(|written| written.identity))
+    }
+
+    /// The cluster's id as the API spells it; `None` while the node joins.
+    pub fn cluster(&self) -> Option<String> {
+        self.cluster_id.map(|id| uuid::Uuid::from_bytes(id).to_string())
+    }
+
     /// The identity of a new directory, with a random incarnation.
     pub(crate) fn new(cluster_id: Option<[u8; 16]>, node_id: u64) -> Identity {
         // Set the lowest bit so that the number is never 0, which on the wire means "no incarnation".

@@ -102,6 +102,7 @@ impl Contest<'_> {
             new_fence: new.token,
             ttl: TTL,
             took,
+            is_demonstration: false,
         })
     }
 

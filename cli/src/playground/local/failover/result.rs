@@ -24,6 +24,8 @@ pub(crate) struct Failover {
     pub(crate) ttl: Duration,
     /// The time from killing the old owner until the new owner was granted the claim.
     pub(crate) took: Duration,
+    /// Whether the masters were temporary ones, in the local cluster's own namespace.
+    pub(crate) is_demonstration: bool,
 }
 
 impl Failover {
@@ -52,6 +54,7 @@ impl Failover {
             "lease_ms": millis(self.ttl),
             "failover_ms": millis(self.took),
             "stale_fence_refused": true,
+            "demonstration": self.is_demonstration,
         })
     }
 }
@@ -89,6 +92,7 @@ mod tests {
             new_fence: 17,
             ttl: Duration::from_secs(1),
             took: Duration::from_millis(1_043),
+            is_demonstration: false,
         };
         assert_eq!(
             failover.sentence(),

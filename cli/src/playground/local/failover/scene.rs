@@ -57,16 +57,18 @@ pub(super) async fn run(places: &Places, ttl: Duration, output: Output) -> Outco
             .cause(format!("{running} of {} nodes run, which is no majority", cluster.nodes.len()))
             .help(format!("start them: holdfast up{}", places.name_flag())));
     }
-    let endpoints = cluster.endpoints();
+    let (endpoints, flag) = (cluster.endpoints(), places.name_flag());
+    output.note(&format!(
+        "this is a demonstration with temporary masters in the namespace {NAMESPACE}; it leaves your masters alone"
+    ));
+    output.note(&format!(
+        "to fail over your masters: holdfast changesource move SOURCE MASTER{flag}"
+    ));
+    output.note(&format!("for local masters that last: holdfast up --masters 2{flag}"));
     let waiting = Progress::start(output, "waiting for the lease of the killed owner to run out");
     let failover = fail_over(&endpoints, ttl).await?;
     drop(waiting);
     output.answer(&failover.sentence(), || failover.json());
-    output.note(&format!(
-        "this was a demonstration with temporary masters in the namespace {NAMESPACE}; for lasting \
-         ones: holdfast up --masters 2{}",
-        places.name_flag()
-    ));
     Ok(())
 }
 
@@ -109,7 +111,7 @@ async fn take_over(
     let took = killed.elapsed();
     check_fences(connection, heir, source, old_fence, new_fence).await?;
     let [source, from, to] = [SOURCE, OWNER, HEIR].map(str::to_owned);
-    Ok(Failover { source, from, to, old_fence, new_fence, ttl, took })
+    Ok(Failover { source, from, to, old_fence, new_fence, ttl, took, is_demonstration: true })
 }
 
 async fn start_owner(endpoints: &[String], ttl: Duration) -> Outcome<(Child, u64)> {
