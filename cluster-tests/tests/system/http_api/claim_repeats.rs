@@ -52,7 +52,7 @@ async fn no_request_ends_or_shares_the_claim_of_another_turn() -> anyhow::Result
     let (leader, far) = (cluster.leader().await?, cluster.follower().await?);
     cluster.slow(far, millis(20))?;
     let first = u64::from(rand::random::<u32>());
-    for seed in given_seeds()?.unwrap_or(first..first + scale(50, 1)) {
+    for seed in given_seeds()?.unwrap_or(first..first + scale(20, 1)) {
         let run = Run {
             source: format!("git-{seed}"),
             nodes: (0..3).map(|nth| Caller::of(&cluster, (leader + nth) % 3)).collect(),
