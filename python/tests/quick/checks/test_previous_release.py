@@ -71,6 +71,7 @@ def source(checkout):
             ".gitignore": "/target\n/run\n",
             "cluster-tests/tests/a.txt": TRANSCRIPT,
             "docs/guide.md": "the old guide",
+            "docs/openapi.json": "{}",
             "docs/reference/python.md": "## holdfast.stm\n",
             "python/holdfast/_moved.py": "",
             "python/holdfast/client.py": "the old package",
