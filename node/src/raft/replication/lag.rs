@@ -2,7 +2,8 @@
 //!
 //! As in the Raft dissertation, section 4.2.1, a node catches up in rounds. A round ends when the node has applied
 //! everything that was committed when the round began. The node has caught up once a round takes at most `CATCH_UP_MAX`,
-//! plus the time that its disk needs.
+//! plus the time that its disk needs. That time is read when the round is judged, because the round's own sync may be
+//! the first slow one.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -26,9 +27,9 @@ struct Rounds {
     /// The highest commit index received from the leader. `heard` is the time at which a commit index last arrived.
     committed: u64,
     heard: Instant,
-    /// The index that this node must apply to finish the current catch-up round, and when that is due.
+    /// The index that this node must apply to finish the current catch-up round, and when that round began.
     goal: u64,
-    due: Instant,
+    began: Instant,
     /// Whether the last catch-up round ended in time.
     kept_up: bool,
     /// Since when each append has found this node behind. A silence of the leader does not reset it.
@@ -51,7 +52,7 @@ impl Lag {
         let mut rounds = locked(&self.rounds);
         let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
         let behind_since = rounds.and_then(|rounds| rounds.behind_since);
-        *rounds = Some(Rounds { behind_since, ..self.first_round(runtime::now(), committed) });
+        *rounds = Some(Rounds { behind_since, ..Rounds::first(runtime::now(), committed) });
     }
 
     /// Returns the leader's commit index if this node is behind, and `None` if this node has caught up.
@@ -61,7 +62,8 @@ impl Lag {
 
     /// How long this node has been behind; `None` if it has caught up.
     pub(crate) fn behind_for(&self, applied: u64) -> Option<Duration> {
-        let rounds = (*locked(&self.rounds)).filter(|it| it.is_behind(runtime::now(), applied))?;
+        let rounds =
+            (*locked(&self.rounds)).filter(|it| self.is_behind(it, runtime::now(), applied))?;
         Some(rounds.behind_since?.elapsed())
     }
 
@@ -69,37 +71,46 @@ impl Lag {
         let mut rounds = locked(&self.rounds);
         let committed = rounds.map_or(committed, |rounds| rounds.committed.max(committed));
         let next = match *rounds {
-            Some(last) if now > last.heard + SILENCE_MAX => self.first_round(now, committed),
+            Some(last) if now > last.heard + SILENCE_MAX => Rounds::first(now, committed),
             Some(last) if applied < last.goal => Rounds { committed, heard: now, ..last },
             Some(last) => {
-                Rounds { kept_up: last.is_short(now), ..self.first_round(now, committed) }
+                Rounds { kept_up: self.is_short(&last, now), ..Rounds::first(now, committed) }
             }
-            None => self.first_round(now, committed),
+            None => Rounds::first(now, committed),
         };
         let since = rounds.and_then(|last| last.behind_since).unwrap_or(now);
-        *rounds =
-            Some(Rounds { behind_since: next.is_behind(now, applied).then_some(since), ..next });
+        *rounds = Some(Rounds {
+            behind_since: self.is_behind(&next, now, applied).then_some(since),
+            ..next
+        });
     }
 
     fn behind_at(&self, now: Instant, applied: u64) -> Option<u64> {
         let rounds = (*locked(&self.rounds))?;
-        rounds.is_behind(now, applied).then_some(rounds.committed)
+        self.is_behind(&rounds, now, applied).then_some(rounds.committed)
     }
 
-    fn first_round(&self, now: Instant, committed: u64) -> Rounds {
-        let due = now + (CATCH_UP_MAX + self.syncs.patience(Duration::ZERO)).min(COMMIT_WAIT_MAX);
-        Rounds { committed, heard: now, goal: committed, due, kept_up: false, behind_since: None }
+    fn is_behind(&self, rounds: &Rounds, now: Instant, applied: u64) -> bool {
+        let keeps_up = self.is_short(rounds, now) && (rounds.kept_up || applied >= rounds.goal);
+        applied < rounds.committed && !keeps_up
+    }
+
+    fn is_short(&self, rounds: &Rounds, now: Instant) -> bool {
+        let round_max = CATCH_UP_MAX + self.syncs.patience(Duration::ZERO);
+        now <= rounds.began + round_max.min(COMMIT_WAIT_MAX)
     }
 }
 
 impl Rounds {
-    fn is_behind(&self, now: Instant, applied: u64) -> bool {
-        let keeps_up = self.is_short(now) && (self.kept_up || applied >= self.goal);
-        applied < self.committed && !keeps_up
-    }
-
-    fn is_short(&self, now: Instant) -> bool {
-        now <= self.due
+    fn first(now: Instant, committed: u64) -> Rounds {
+        Rounds {
+            committed,
+            heard: now,
+            goal: committed,
+            began: now,
+            kept_up: false,
+            behind_since: None,
+        }
     }
 }
 
@@ -132,6 +143,21 @@ mod tests {
         assert_eq!(behind(&slow), [false, false, false, false, true]);
         let later = [(2500, 50, 9), (2600, 60, 50)];
         assert_eq!(behind(&[&slow[..], &later].concat())[5..], [true, false]);
+    }
+
+    // guarantee: one-health-verdict
+    #[test]
+    fn the_first_slow_sync_counts_for_its_own_round() {
+        let is_behind_after_a_sync_of = |seconds| {
+            let (lag, start) = (Lag::default(), runtime::now());
+            let at = |second| start + Duration::from_secs(second);
+            lag.heard_at(start, 1, 1);
+            (0..seconds).for_each(|second| lag.heard_at(at(second), 10 + second, 1));
+            lag.syncs.note(Duration::from_secs(seconds));
+            lag.heard_at(at(seconds), 50, 10);
+            lag.behind_at(at(seconds), 10).is_some()
+        };
+        assert_eq!([4, 10, 11].map(is_behind_after_a_sync_of), [false, false, true]);
     }
 
     // guarantee: one-health-verdict
