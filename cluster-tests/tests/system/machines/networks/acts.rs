@@ -42,10 +42,16 @@ impl Act {
         if self == Act::Snapshot {
             const ENTRIES: usize = 100;
             bed.site.machine(bed.follower).kill();
+            let first_missed = bed.status(bed.leader).await?.last_log_index + 1;
             for entry in 0..ENTRIES {
                 let bytes = 1000 * bed.cell.kilobytes / ENTRIES;
                 write(&bed.client, &format!("missed{entry}"), bytes).await?;
             }
+            // Until then, the follower would catch up from the log.
+            let has_purged = async || {
+                bed.status(bed.leader).await.ok().filter(|it| it.purged_index > first_missed)
+            };
+            wait_for("the leader has purged what the follower lacks", HANG, has_purged).await?;
         }
         Ok(())
     }

@@ -186,7 +186,7 @@ impl<'a> Bed<'a> {
         wait_for("the cluster is healthy", HANG, is_healthy).await
     }
 
-    async fn status(&self, number: u8) -> anyhow::Result<NodeStatus> {
+    pub(super) async fn status(&self, number: u8) -> anyhow::Result<NodeStatus> {
         Ok(self.client.cluster().status(&self.site.machine(number).endpoint()).await?)
     }
 
