@@ -51,7 +51,7 @@ def show(rig):
     show_roles(rig)
     load.verify()
     say(f"Each of the {len(load.accepted)} accepted hooks was scheduled once. No commit is lost.")
-    say(f"{len(load.failed)} hooks failed or timed out during the fail-over.")
+    say(f"{len(load.failed)} hooks failed or timed out during the failover.")
 
 
 def show_roles(rig):
