@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::coop;
 use tokio_rustls::TlsAcceptor;
 
+use super::trust;
 use crate::grpc::access::link::{Link, Links, Proof};
 use crate::grpc::peer::gate::Gate;
 use crate::runtime::watch;
@@ -58,7 +59,7 @@ impl Handshakes {
             self.is_serving.clone().wait_for(|is_serving| *is_serving).await.ok()?;
         }
         if first[0] == HANDSHAKE {
-            if port == Port::Peer || security.is_certified() {
+            if port == Port::Peer || self.is_certified() {
                 return self.accept(stream, remote).await;
             }
             if security.is_secured() {
@@ -68,6 +69,14 @@ impl Handshakes {
             audit::refused(remote.ip(), "the caller speaks TLS, and this cluster is not secured");
         }
         Some((Box::new(stream), self.links.open(remote, Proof::Plain)))
+    }
+
+    /// Whether clients can verify this node. A new node can be ready before [`trust::follow`] has noticed the CA in its
+    /// state, so this adopts the CA too. If that fails, `follow` meets the same error and stops the node.
+    fn is_certified(&self) -> bool {
+        let security = self.gate.security();
+        let adopts = || self.gate.node().is_ok_and(|node| trust::take_over(node).is_ok());
+        security.is_certified() || (security.is_secured() && adopts() && security.is_certified())
     }
 
     async fn accept(

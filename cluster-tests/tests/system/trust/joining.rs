@@ -2,7 +2,7 @@
 // guarantee: single-use-join, no-leaked-secrets
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options};
+use holdfast_cluster_tests::{Cluster, HANG, Options, http};
 use holdfast_proto::secrets::JoinLine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -72,6 +72,23 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
     ensure!(sent.len() <= hello + 30, "{} bytes after the hello", sent.len() - hello);
     cluster.join_with(&right)?;
     cluster.settled().await?;
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_node_serves_clients_as_soon_as_it_is_ready() -> anyhow::Result<()> {
+    let cluster = Cluster::start_secured(1).await?;
+    for _ in 0..2 {
+        let new = cluster.join()?;
+        let endpoint = cluster.endpoint(new);
+        // A pause between these probes would hide a brief gap.
+        let ready = async {
+            while !http::get(&endpoint, "/readyz").await.is_ok_and(|page| page.status == 200) {}
+        };
+        tokio::time::timeout(HANG, ready).await.context("the new node is ready")?;
+        cluster.status(new).await?;
+        cluster.settled().await?;
+    }
     cluster.finish().await
 }
 
