@@ -54,13 +54,14 @@ async fn receive(State(gate): State<Gate>, request: Request) -> Request {
     predecode::peer_call(count_received(&gate, request))
 }
 
-/// Counts the bytes of a member's transfer as they arrive.
+/// Counts the bytes of a transfer as they arrive. Its sender need not be a known member, because a new node learns the
+/// members from its first transfer, and that call stays open for later entries.
 fn count_received(gate: &Gate, request: Request) -> Request {
     let meter = || {
         TRANSFERS.iter().find(|call| request.uri().path().ends_with(*call))?;
-        let sender = request.headers().get(keys::NODE)?.to_str().ok()?.parse().ok()?;
-        let peers = gate.peers()?;
-        peers.roster().member(sender).map(|_| peers.tracker().progress.meter(sender))
+        let (header, peers) = (|key| request.headers().get(key)?.to_str().ok(), gate.peers()?);
+        peers.roster().admit_cluster(header(keys::CLUSTER)?).ok()?;
+        Some(peers.tracker().progress.meter(header(keys::NODE)?.parse().ok()?))
     };
     let Some(meter) = meter() else { return request };
     request.map(|body| {
@@ -72,4 +73,35 @@ fn count_received(gate: &Gate, request: Request) -> Request {
             frame
         }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::network::{Dialer, Peers};
+    use crate::raft::peer::Own;
+    use crate::raft::roster::Roster;
+    use crate::security::Security;
+    use crate::store::DataDir;
+
+    // guarantee: connected-majority-serves
+    #[tokio::test]
+    async fn a_node_that_knows_no_member_yet_counts_the_large_frames_of_its_cluster() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path(), Arc::new(|_: &str| {})).unwrap();
+        let own = Own { cluster_id: "ours".to_owned(), node_id: 2, ..Own::default() };
+        let gate = Gate::new(Arc::new(Security::plain()));
+        let dialer = Dialer { security: Arc::clone(gate.security()), source: None };
+        gate.belongs(Peers::new(Roster::new(own, dir), dialer));
+        let count_after = async |cluster: &str, bytes: u64| {
+            let call = Request::post("/holdfast.peer.v1.Peer/StreamAppend");
+            let call = call.header(keys::CLUSTER, cluster).header(keys::NODE, 1);
+            let request = call.body(Body::from(vec![0; bytes.try_into().unwrap()])).unwrap();
+            count_received(&gate, request).into_body().collect().await.unwrap();
+            gate.peers().unwrap().tracker().progress.meter(1).received()
+        };
+        assert_eq!(count_after("other", FRAME_BYTES_MIN).await, 0);
+        assert_eq!(count_after("ours", FRAME_BYTES_MIN - 1).await, 0);
+        assert_eq!(count_after("ours", FRAME_BYTES_MIN).await, FRAME_BYTES_MIN);
+    }
 }
