@@ -38,7 +38,7 @@ pub struct Router<'a> {
 pub struct Uplink {
     /// The rate, which all receivers share.
     pub kbit_per_second: u32,
-    /// How long packets may queue for that rate. Further packets are lost.
+    /// The queue holds what that rate sends in this time, plus 16 KiB (tc-tbf(8)). Further packets are lost.
     pub queue: Duration,
     /// How long each packet then travels.
     pub delay: Duration,

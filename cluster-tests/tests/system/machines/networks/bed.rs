@@ -59,7 +59,7 @@ impl<'a> Bed<'a> {
             router,
             names,
             syncs,
-            proxy: (cell.fault == Fault::SlowProxy).then(|| start_proxy(site)).transpose()?,
+            proxy: cell.fault.has_proxy().then(|| start_proxy(site, cell.fault)).transpose()?,
             leader,
             follower: 2,
             client,
@@ -203,13 +203,20 @@ impl Drop for Bed<'_> {
     }
 }
 
-fn start_proxy(site: &Site) -> anyhow::Result<Child> {
-    let defaults = "global\n maxconn 500\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n";
+fn start_proxy(site: &Site, fault: Fault) -> anyhow::Result<Child> {
+    // A large buffer takes a write at once, and a small one for sending lets it out slowly.
+    let buffers = match fault {
+        Fault::SlowProxy => " tune.bufsize 1048576\n tune.sndbuf.server 2048\n",
+        _ => "",
+    };
+    let defaults =
+        "defaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n";
     let listen = |number| {
         let (port, node) = (PEER_PORT + u16::from(number), site.machine(number).peer_endpoint());
         format!("listen n{number}\n bind :{port}\n server node {node}\n")
     };
     let config = site.machine(PROXY).data_dir().with_file_name("haproxy.cfg");
-    std::fs::write(&config, defaults.to_owned() + &VOTERS.map(listen).concat())?;
+    let listeners = VOTERS.map(listen).concat();
+    std::fs::write(&config, format!("global\n maxconn 500\n{buffers}{defaults}{listeners}"))?;
     site.machine(PROXY).spawn(Command::new("haproxy").args(["-db", "-f"]).arg(config))
 }

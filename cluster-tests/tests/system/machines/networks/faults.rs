@@ -24,8 +24,12 @@ pub(super) enum Fault {
     SlowLink,
     /// 1 Mbit/s, so that a megabyte stops the writes for more than ten seconds.
     VerySlowLink,
-    /// The nodes reach each other through HAProxy, which takes their bytes at once and passes on 256 kbit/s to each.
+    /// The nodes reach each other through HAProxy, which takes their bytes at once and passes on about 256 kbit/s on
+    /// each connection.
     SlowProxy,
+    /// HAProxy has its default buffers, and all its connections to a node share 256 kbit/s. Their queue loses
+    /// heartbeats, or holds them for 0.56 s.
+    CrowdedProxy,
     /// Half of the large packets are lost.
     LargeLoss,
     /// 2 Mbit/s behind a queue of 3 s, in which pings and heartbeats wait too.
@@ -57,6 +61,7 @@ impl Fault {
             queue: millis(queue_ms),
             delay: millis(delay_ms),
         };
+        let proxied = VOTERS.map(|to| (PROXY, to));
         match self {
             Fault::SlowLookups => machines.iter().try_for_each(|&it| bed.names.slow_down(it)),
             Fault::FailingLookups => machines.iter().try_for_each(|&it| bed.names.refuse(it)),
@@ -68,9 +73,9 @@ impl Fault {
             Fault::Mtu(bytes) => filter(&[&format!("ip length > {bytes} drop")]),
             Fault::SlowLink => bed.router.shape(&paths, uplink(10_000, 50, 0)),
             Fault::VerySlowLink => bed.router.shape(&paths, uplink(1000, 50, 0)),
-            Fault::SlowProxy => {
-                bed.router.shape_inbound(&VOTERS.map(|to| (PROXY, to)), uplink(256, 50, 0))
-            }
+            // The proxy's send buffer holds about 4 kB, which pass once in each round trip.
+            Fault::SlowProxy => bed.router.shape_inbound(&proxied, uplink(100_000, 50, 130)),
+            Fault::CrowdedProxy => bed.router.shape_inbound(&proxied, uplink(256, 50, 0)),
             Fault::LargeLoss => filter(&["ip length > 1400 numgen random mod 2 < 1 drop"]),
             Fault::DeepQueue => bed.router.shape(&paths, uplink(2000, 3000, 0)),
             Fault::FarAndLossy => {
@@ -82,6 +87,10 @@ impl Fault {
         }
     }
 
+    pub(super) fn has_proxy(self) -> bool {
+        matches!(self, Fault::SlowProxy | Fault::CrowdedProxy)
+    }
+
     /// How long a leader needs to store so much on both followers.
     pub(super) fn time_for(self, kilobytes: usize) -> Duration {
         let at = |kilobytes_per_second| millis(1000 * kilobytes as u64 / kilobytes_per_second);
@@ -90,7 +99,7 @@ impl Fault {
             Fault::SlowLink => at(600),
             Fault::VerySlowLink => at(55),
             // Heartbeats, reports and resent packets take a good part of such links.
-            Fault::SlowProxy | Fault::LargeLoss => at(9),
+            Fault::SlowProxy | Fault::CrowdedProxy | Fault::LargeLoss => at(9),
             Fault::DeepQueue => at(120),
             // TCP sends about 1 / sqrt(loss) packets in a round trip.
             Fault::FarAndLossy => at(68),

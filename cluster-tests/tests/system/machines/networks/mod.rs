@@ -20,7 +20,6 @@ use anyhow::ensure;
 use holdfast_cluster_tests::{machines, released, report, skip, timed};
 
 use bed::{Bed, OUTSIDER, PROXY};
-use faults::Fault;
 use table::Cell;
 
 #[test]
@@ -72,7 +71,7 @@ fn run(mut cells: Vec<Cell>) -> anyhow::Result<()> {
 }
 
 fn run_cell(cell: Cell) -> anyhow::Result<()> {
-    machines::test(if cell.fault == Fault::SlowProxy { PROXY } else { OUTSIDER }, async |site| {
+    machines::test(if cell.fault.has_proxy() { PROXY } else { OUTSIDER }, async |site| {
         if cell.has_old_followers {
             let Some(old) = released("0.8.0")? else { return Ok(()) };
             site.machines()[..2].iter().for_each(|machine| machine.install(&old));

@@ -41,6 +41,7 @@ pub(super) fn main_cells() -> Vec<Cell> {
 pub(super) fn all_cells() -> Vec<Cell> {
     let mut cells = vec![
         cell(SlowProxy, Everywhere, Write, 2000),
+        cell(CrowdedProxy, Everywhere, Write, 2000),
         cell(LargeLoss, Leader, Write, 1000),
         cell(VerySlowLink, Leader, Write, 1000),
         cell(NoNewConnections, Everywhere, StallDisks, 1000),
@@ -110,7 +111,7 @@ impl Cell {
             (Resets, Everywhere, _) => Some(6),
             (Mtu(_) | Resets | LargeLoss, _, _) => Some(3),
             // These hold up heartbeats for longer than an election timeout.
-            (LostState | DeepQueue, _, _) => None,
+            (LostState | DeepQueue | CrowdedProxy, _, _) => None,
             _ => Some(0),
         }
     }
