@@ -96,11 +96,12 @@ impl Node {
         Waits::new(self.log.unsynced_for(), self.store.full_for(), self.log.since_any_sync())
     }
 
-    /// The part of the answer to `Peer.Space` that says how quick this node's disk is.
+    /// The part of the answer to `Peer.Space` that says how quick this node's disk is. An unfinished write counts as a
+    /// sync of its age, because nothing else shows a disk that has just turned slow but still finishes other syncs.
     pub(crate) fn speed_for_peer(&self) -> peer::SpaceResponse {
         peer::SpaceResponse {
             disk_waits_ms: millis(self.waits_for_disk().hangs),
-            sync_ms: millis(self.log.sync_peak().get()),
+            sync_ms: millis(self.log.sync_peak().get().max(self.log.unsynced_for())),
             slow: self.alarms.is_raised(alarm::DISK_SLOW),
             ..Default::default()
         }

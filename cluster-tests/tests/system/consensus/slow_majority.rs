@@ -110,7 +110,8 @@ async fn the_lead_moves_although_a_sync_outlasts_the_election_timeout() -> anyho
 #[ignore = "it counts terms, which needs idle processors, so scripts/dev/full-size runs it"]
 async fn a_leader_stays_while_all_disks_are_throttled() -> anyhow::Result<()> {
     let slow = Slow::start(millis(1100)).await?;
-    let mut took = Vec::new();
+    // The leader judges the followers while their first slow sync is still running.
+    let mut took = vec![slow.write(1).await?.worst()];
     for round in 0..scale(60, 12) {
         for node in 0..3 {
             let sync = if (round + node) % 3 == 0 { 1100 } else { rand::random_range(400..=1100) };
