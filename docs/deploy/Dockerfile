@@ -1,4 +1,4 @@
-# From the root of the checkout: docker build -f docs/deploy/Dockerfile -t holdfast:0.11.0 .
+# From the root of the checkout: docker build -f docs/deploy/Dockerfile -t holdfast:0.12.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
