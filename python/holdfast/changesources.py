@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Callable, TypeVar, Union
 
 from holdfast._engine import arguments
-from holdfast._engine.stray import warn_of_stray
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
@@ -109,8 +108,12 @@ class ChangeSources:
         self._context = context
 
     async def find_id(self, name: str) -> int:
-        """Returns the id of a change source; creates it, unowned, if it does not exist."""
-        warn_of_stray("change source", name)
+        """Returns the id of a change source; creates it, unowned, if it does not exist.
+
+        Raises:
+            BadRequest: a new name begins or ends with a control character or a byte order mark.
+        """
+        await self._context.check_name("change source", name, self.list_changesources)
         request = changesources_pb2.FindChangeSourceIdRequest(
             namespace=self._context.namespace, name=name
         )

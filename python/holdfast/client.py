@@ -624,9 +624,10 @@ class Client(ClientFacade):
     """A client of one cluster, for programs that block.
 
     Threads can share a client. A forked child process opens its own connections and session.
-    Connects with the first call. The constructor fails only for a wrong type or a deadline of 0; an
-    invalid address or credential file is reported by the first call. A pickled client has the
-    settings and the path of the credential file, and opens its own connections and session.
+    Connects with the first call. The constructor fails only for a wrong type, a deadline of 0, or
+    an empty namespace or ``HOLDFAST_ENDPOINTS`` (``BadRequest``); an invalid address or credential
+    file is reported by the first call. A pickled client has the settings and the path of the
+    credential file, and opens its own connections and session.
 
     Args:
         endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in
@@ -635,7 +636,9 @@ class Client(ClientFacade):
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
         namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            the credential file's only namespace (read now), else ``default``.
+            the credential file's only namespace (read now), else ``default``. If it begins or
+            ends with a blank, a control character or a byte order mark, and does not exist, calls
+            raise ``BadRequest``.
         deadline: the timeout of a call in seconds, including retries, elections and queueing.
         session_idle: how long the cluster keeps the unused session, in seconds.
     """

@@ -242,6 +242,7 @@ class Locks:
 
         Raises:
             LockTaken: it was not free within this time.
+            BadRequest: the name begins or ends with a control character or a byte order mark.
             NotApplied: no node answered in time.
             OutcomeUnknown: the same, after a request was sent. A late grant is given back.
             Refused: as ``OTHER_SLOTS`` while the lock is in use with other slots or another
@@ -372,6 +373,7 @@ class Locks:
         return lease
 
     async def _hold(self, request: Request) -> HeldLock:
+        await self._context.check_name("lock", request.name)
         has_lost_a_lease, first = False, 0
         while True:
             try:

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast._engine import arguments
-from holdfast._engine.stray import warn_of_stray
 from holdfast._wire import calls, masters_pb2
 from holdfast.errors import Header, HeldBy, LeaseHeld, OutcomeUnknown
 
@@ -75,8 +74,12 @@ class Masters:
         self._context = context
 
     async def find_id(self, name: str) -> int:
-        """Returns the id of a master; creates its record, inactive, if it does not exist."""
-        warn_of_stray("master", name)
+        """Returns the id of a master; creates its record, inactive, if it does not exist.
+
+        Raises:
+            BadRequest: a new name begins or ends with a control character or a byte order mark.
+        """
+        await self._context.check_name("master", name, self.list_masters)
         request = masters_pb2.FindMasterIdRequest(namespace=self._context.namespace, name=name)
         return (await self._context.write(calls.FIND_MASTER_ID, request)).master_id
 
@@ -125,9 +128,9 @@ class Masters:
 
         Raises:
             LeaseHeld: another instance holds a live lease for that name; nothing changed.
-            BadRequest: a number is out of range.
+            BadRequest: a number is out of range, or :meth:`find_id` would refuse the name.
         """
-        warn_of_stray("master", name)
+        await self._context.check_name("master", name, self.list_masters)
         request = masters_pb2.OpenLeaseRequest(
             namespace=self._context.namespace,
             name=name,

@@ -142,7 +142,13 @@ class Watch:
         """
         arguments.check("from_revision", from_revision, "int | None")
         watch = cls(context, filters, from_revision, progress)
-        await watch._connect()
+        runtime = context.engine.runtime
+        await runtime.check_namespace(context.namespace, context.deadline())
+        try:
+            await watch._connect()
+        except Unavailable:
+            runtime.pool.endpoint_check.refuse_if_noted()
+            raise
         return watch
 
     @property

@@ -97,7 +97,7 @@ def check_client(endpoints: object, credential: object, namespace: object) -> No
     check("endpoints", endpoints, "str | Sequence[str] | None")
     check("credential", credential or None, "path | None")
     if not isinstance(namespace, bytes):
-        check("namespace", namespace or None, "str | None")
+        check("namespace", namespace, "str | None")
 
 
 def explained(core: Class) -> Class:

@@ -6,6 +6,9 @@ clusters. Without this check, a program would pick one of them by chance.
 
 Endpoints that are much slower than the first one are skipped. A slow first answer may have waited
 for an election, so in that case its node is asked again to measure the normal latency.
+
+A call that gets no answer fails in the same way if nodes of two clusters have replied to its
+attempts, as when the first cluster has no leader.
 """
 
 from __future__ import annotations
@@ -49,6 +52,21 @@ class EndpointCheck:
         self._checking: Future[None] | None = None
         # When a mismatch was last found, with both endpoints and their clusters.
         self._divided: tuple[float, tuple[Endpoint, str, Endpoint, str]] | None = None
+        # The same for a mismatch that no call has reported yet.
+        self._noted: tuple[Endpoint, str, Endpoint, str] | None = None
+
+    def note(self, endpoint: Endpoint, other: Endpoint) -> None:
+        """Records that two endpoints have replied for different clusters."""
+        self._noted = endpoint, endpoint.cluster, other, other.cluster
+
+    def refuse_if_noted(self) -> None:
+        """Raises ``TWO_CLUSTERS`` if a mismatch was noted."""
+        found, self._noted = self._noted, None
+        if found is not None:
+            self._divided = clock.monotonic(), found
+            # The next answer chooses the cluster again.
+            self._pool.forget_cluster()
+            raise _two_clusters(*found) from None
 
     async def check(self, first_took: float) -> None:
         """Checks the endpoints after the first answer, which took ``first_took`` seconds.
@@ -96,13 +114,11 @@ class EndpointCheck:
                 # Most clients never need this connection again.
                 link.connection.retire()
             if cluster and cluster != first.cluster:
-                found = first, first.cluster, other, cluster
-                self._divided = clock.monotonic(), found
-                # The next answer chooses the cluster again.
-                self._pool.forget_cluster()
-                raise _two_clusters(*found)
+                self._noted = first, first.cluster, other, cluster
+                break
             # Lets the client recognise a cluster restored there, even if the first node stays down.
             other.own_cluster = cluster or other.own_cluster
+        self.refuse_if_noted()
         self.is_certain = True
 
 

@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Callable, Protocol, TypeVar
 
+from holdfast._engine import stray
 from holdfast._engine.deadline import Deadline
+from holdfast._engine.session import before_sending
+from holdfast.errors import Unavailable
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Sequence
+
     from holdfast._call import Call, Req, Res
     from holdfast._engine.engine import Engine
     from holdfast._engine.task import Make
 
 T = TypeVar("T")
+
+
+class _Named(Protocol):
+    @property
+    def name(self) -> str: ...
 
 
 @dataclass(frozen=True)
@@ -62,6 +72,27 @@ class Context:
     async def until_end(self, wait: Make[T]) -> T:
         """Runs a wait that is not a single call. Raises as :meth:`check` when the context ends."""
         return await wait()
+
+    async def check_name(
+        self,
+        kind: str,
+        name: str | bytes,
+        existing: Callable[[], Awaitable[Sequence[_Named]]] | None = None,
+    ) -> None:
+        """Refuses a stray name before a write, unless ``existing`` lists it; see ``stray``.
+
+        Raises:
+            BadRequest: the name is stray.
+            NotApplied: no node answered in time.
+        """
+        text = name.decode(errors="replace") if isinstance(name, bytes) else name
+        if not stray.is_stray(text) or self.engine.runtime.takes_any_name:
+            return
+        try:
+            if existing is None or all(one.name != text for one in await existing()):
+                raise stray.refusal(kind, text)
+        except Unavailable as error:
+            raise before_sending(error) from None
 
     async def read(self, call: Call[Req, Res], request: Req) -> Res:
         """Makes a call that is safe to repeat.

@@ -60,6 +60,9 @@ class Engine:
         TypeError, ValueError: a time is not a number, or no call could succeed within ``deadline``.
     """
 
+    takes_any_name = False
+    """Whether stray names are passed on instead of refused. Set it before the first call."""
+
     def __init__(
         self,
         endpoints: Sequence[str],
@@ -265,6 +268,7 @@ class Engine:
             parents = list(self._runtimes.values())
             parent = parents[-1] if parents else None
             made = Runtime(self.endpoints, self.session_idle, other, parent, self.credential)
+            made.takes_any_name = self.takes_any_name if other is None else other.takes_any_name
             runtime = self._runtimes.setdefault(pid, made)
         return runtime
 

@@ -319,7 +319,11 @@ class Pool:
             self._change_over(cluster)
         else:
             source.mark_bad()
-            if is_new:
+            own = self.answered()
+            # Without a connection, that node may belong to the other cluster by now.
+            if not self.endpoint_check.is_certain and own is not None and own.link is not None:
+                self.endpoint_check.note(own, source)
+            elif is_new:
                 self._strangers.append(source)
             raise ForeignClusterError(self._belonging(source))
 

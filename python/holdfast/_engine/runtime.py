@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Callable, TypeVar
 
-from holdfast._engine import attempts, clock, loop, rpc, task
+from holdfast._engine import attempts, clock, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Plan, Run
 from holdfast._engine.ending import Ends
@@ -16,9 +16,12 @@ from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.hedge import Kind
 from holdfast._engine.pending import Pending
 from holdfast._engine.pool import Pool
-from holdfast._engine.session import Sessions
+from holdfast._engine.session import Sessions, before_sending
+from holdfast._engine.stray import STRAY_OR_BLANK
 from holdfast._engine.stream import Exchange, Stream
 from holdfast._wire import calls
+from holdfast._wire.cluster_pb2 import ListNamespacesRequest
+from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import (
     Attempt,
     OtherCluster,
@@ -46,6 +49,8 @@ R = TypeVar("R")
 Encode = Callable[[bool], bytes]
 """Encodes an attempt, marked as resent or not."""
 _RENEWALS = frozenset({calls.KEEP_ALIVE.path, calls.KEEP_CREATING.path})
+_IN_ANY_NAMESPACE = frozenset({calls.IMPORT.path, calls.REMOVE_NAMESPACE.path})
+"""The calls that take a stray namespace even if it does not exist."""
 
 
 class Runtime:
@@ -76,8 +81,10 @@ class Runtime:
             self.pool.loop.call_when_freed(self, self.pool.close)
         self.sessions = Sessions(self, session_idle)
         self.ends = Ends()
-        self.removed_objects: set[int] = set()
-        """The ids of the removed objects that reads have warned of."""
+        self.takes_any_name = False
+        """See ``Engine.takes_any_name``."""
+        # The stray namespaces that were found to exist. They stay usable when they become empty.
+        self._found: set[str] = set() if connected_as is None else connected_as._found
         self.on_stale_fence: set[Callable[[int, int], None]] = (
             set() if connected_as is None else connected_as.on_stale_fence
         )
@@ -104,6 +111,7 @@ class Runtime:
         reach_by: Deadline | None = None,
     ) -> Res:
         """Makes a call that is safe to repeat."""
+        await self.check_namespace(_namespace_of(call.path, request), deadline, reach_by)
         encoded = request.SerializeToString()
         only_cluster = self.pool.cluster_of(request, cluster)
         plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), only_cluster)
@@ -143,6 +151,10 @@ class Runtime:
         self, call: Call[Req, Res], request: Req, deadline: Deadline, cluster: str | None = None
     ) -> Pending[Req, Res]:
         """Numbers a write without sending it. May open a session."""
+        try:
+            await self.check_namespace(_namespace_of(call.path, request), deadline)
+        except Unavailable as error:
+            raise before_sending(error) from None
         self._check(cluster)
         if self._token_changes != self.pool.token_changes:
             # A session belongs to the credential that opened it.
@@ -200,6 +212,7 @@ class Runtime:
         cluster: str | None = None,
     ) -> Stream[Res]:
         """Opens a stream of responses at any node."""
+        await self.check_namespace(_namespace_of(call.path, request), deadline)
         encoded = request.SerializeToString()
 
         async def open_at(link: Link) -> Stream[Res]:
@@ -259,8 +272,26 @@ class Runtime:
         except Refused:
             await endpoint_check.check(clock.monotonic() - began)
             raise
+        except Unavailable:
+            endpoint_check.refuse_if_noted()
+            raise
         await endpoint_check.check(clock.monotonic() - began)
         return response
+
+    async def check_namespace(
+        self, name: str, deadline: Deadline, reach_by: Deadline | None = None
+    ) -> None:
+        """Refuses a stray namespace unless it exists; see ``stray``."""
+        if name in self._found or self.takes_any_name or not stray.is_stray(name, STRAY_OR_BLANK):
+            return
+        # A local read comes first, so that local reads in this namespace need no quorum.
+        for local in (True, False):
+            request = ListNamespacesRequest(read=ReadOptions(local=local), only_name=name)
+            listed = await self.read(calls.LIST_NAMESPACES, request, deadline, None, reach_by)
+            if any(one.name == name for one in listed.namespaces):
+                self._found.add(name)
+                return
+        raise stray.refusal("namespace", name, STRAY_OR_BLANK)
 
     def _check(self, cluster: str | None) -> None:
         """Raises OtherCluster if a call bound to this cluster can never be carried out."""
@@ -289,6 +320,11 @@ def header_of(response: Message) -> ResponseHeader:
     """The header that every response has."""
     header: ResponseHeader = response.header  # type: ignore[attr-defined]
     return header
+
+
+def _namespace_of(path: str, request: Message) -> str:
+    """The namespace to check before a request; empty if there is none."""
+    return "" if path in _IN_ANY_NAMESPACE else getattr(request, "namespace", "")
 
 
 def _learned_from(endpoints: Sequence[str]) -> list[str]:

@@ -1,37 +1,36 @@
-"""Warns of stray characters at the ends of a name, as CRLF or a byte order mark leaves them.
+"""Refuses names with stray characters at their ends, as CRLF or a byte order mark leaves them.
 
-Such a name is valid and may hold data, so it is used as it is. But it differs from the name that
-its user sees.
+Such a name differs from the one that its user sees, so it would give a second owner or a second
+value. The cluster takes any name, and may hold data under this one. So a namespace, a change source
+or a master is refused only if it does not exist. Only a stray name costs that lookup.
 """
 
 from __future__ import annotations
 
-import logging
-
 from holdfast._engine.credential import hide_tokens
-
-log = logging.getLogger("holdfast")
+from holdfast.errors import BadRequest
 
 STRAY = "".join(map(chr, [*range(0x20), *range(0x7F, 0xA0), 0xFEFF]))
 """The control characters, and the byte order mark."""
-WARNINGS_MAX = 256
-"""The number of different warnings in a process. Further ones would only fill the log."""
-
-_warned: set[int] = set()
-"""The hashes of this process's warnings."""
-
-
-def warn_of_stray(kind: str, name: object) -> None:
-    """Warns if a name begins or ends with a stray character. ``kind`` says what it names."""
-    if isinstance(name, str) and (name[:1] in STRAY or name[-1:] in STRAY) and name:
-        warn_once(
-            f"{kind} {name!r} begins or ends with an invisible character, so it is not "
-            f"{name.strip(STRAY)!r}; check its file for CRLF or a byte order mark"
-        )
+STRAY_OR_BLANK = STRAY + "".join(
+    map(chr, [0x20, 0xA0, 0x1680, *range(0x2000, 0x200B), 0x2028, 0x2029, 0x202F, 0x205F, 0x3000])
+)
+"""Also Unicode's white space, which is stray in a namespace and before a URI."""
 
 
-def warn_once(warning: str) -> None:
-    """Logs a warning once in a process."""
-    if len(_warned) < WARNINGS_MAX and hash(warning) not in _warned:
-        _warned.add(hash(warning))
-        log.warning("%s", hide_tokens(warning))
+def is_stray(name: str, characters: str = STRAY) -> bool:
+    """Whether a name begins or ends with one of these characters."""
+    return name != name.strip(characters)
+
+
+def why_stray(name: str, characters: str = STRAY) -> str:
+    """What is wrong with a stray name, as the rest of a sentence about it."""
+    return (
+        f"begins or ends with an invisible character; did you mean {name.strip(characters)!r}? "
+        "Check its file for CRLF, blanks or a byte order mark"
+    )
+
+
+def refusal(kind: str, name: str, characters: str = STRAY) -> BadRequest:
+    """The error for a stray name. ``kind`` says what it names."""
+    return BadRequest("BAD_REQUEST", hide_tokens(f"{kind} {name!r} {why_stray(name, characters)}"))

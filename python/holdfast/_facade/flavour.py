@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 from holdfast import follow, held_claim, lease, locks, watch
 from holdfast._engine import arguments, loop, task
 from holdfast._engine.context import Context
-from holdfast._engine.credential import hide_tokens, namespace_of, path_of
+from holdfast._engine.credential import path_of
 from holdfast._engine.engine import Engine
-from holdfast._engine.stray import warn_of_stray
+from holdfast._engine.environment import chosen_namespace, endpoints_of
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import turn as _turn
@@ -382,10 +382,9 @@ class ClientFacade:
     ) -> None:
         arguments.check_client(endpoints, credential, namespace)
         path = path_of(credential)
-        self.namespace = namespace or os.environ.get("HOLDFAST_NAMESPACE") or namespace_of(path)
+        self.namespace = chosen_namespace(namespace, path)
         initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
         self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
-        warn_of_stray("namespace", self.namespace)
         self.context = Context(self.engine, self.namespace)
 
     def in_namespace(self: Self, namespace: str) -> Self:
@@ -394,10 +393,9 @@ class ClientFacade:
         Closing it frees only the locks and leases of that namespace.
         """
         arguments.check("namespace", namespace, "str")
-        warn_of_stray("namespace", namespace)
         other = type(self).__new__(type(self))
         other._is_derived = True
-        other.namespace = namespace
+        other.namespace = chosen_namespace(namespace)
         other.engine = self.engine
         other.context = Context(self.engine, namespace)
         return other
@@ -417,12 +415,3 @@ class ClientFacade:
             deadline=min(self.engine.deadline, seconds_max),
             namespace=self.namespace if self._is_derived else None,
         )
-
-
-def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[str]:
-    """The initial endpoints; see ``holdfast.Client``."""
-    if endpoints is None:
-        endpoints = os.environ.get("HOLDFAST_ENDPOINTS", "").strip() or default
-    if isinstance(endpoints, str):
-        endpoints = endpoints.split(",")
-    return [hide_tokens(endpoint.strip()) for endpoint in endpoints if endpoint.strip()]

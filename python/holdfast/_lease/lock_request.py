@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Union
 
 from holdfast._engine import arguments, boottime
-from holdfast._engine.stray import warn_of_stray
 from holdfast._wire import locks_pb2
 from holdfast.errors import Refused
 
@@ -100,7 +99,6 @@ class Request:
     ) -> locks_pb2.AcquireRequest:
         """Builds the wire request, with this process as the requester."""
         label = _fitted(_program()) if self.label is None else self.label
-        warn_of_stray("lock", self.name)
         request = locks_pb2.AcquireRequest(
             namespace=namespace,
             name=self.name,

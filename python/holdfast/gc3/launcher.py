@@ -6,6 +6,7 @@ Importing this package registers the stores.
 from __future__ import annotations
 
 import os
+import re
 import runpy
 import sys
 
@@ -14,7 +15,10 @@ from gc3utils.frontend import main as run_tool
 from holdfast.gc3.failures import FATAL, explain, install_in_tools
 from holdfast.gc3.moving import move
 from holdfast.persistence.errors import StoreError
-from holdfast.persistence.uri import warn_of_near_uri
+from holdfast.persistence.uri import refuse_near_uri
+
+_MARKED_URL = re.compile(r"(?:-\w|--[\w-]+=)?(\ufeff\s*holdfast.*)", re.IGNORECASE | re.DOTALL)
+"""An argument with a URL behind a byte order mark, which GC3Pie would take for a directory."""
 
 _USAGE = """\
 usage: holdfast-gc3 TOOL|SCRIPT [ARGUMENTS]
@@ -42,10 +46,12 @@ def main() -> int:
         (sys.stdout if arguments else sys.stderr).write(_USAGE)
         return 0 if arguments else 2
     sys.argv = arguments
-    for argument in arguments:
-        # GC3Pie takes a URL behind a byte order mark for a directory.
-        _, mark, url = argument.partition("\ufeff")
-        warn_of_near_uri(mark + url)
+    try:
+        for marked in filter(None, map(_MARKED_URL.fullmatch, arguments)):
+            refuse_near_uri(marked[1])
+    except StoreError as error:
+        sys.stderr.write(explain(error))
+        return FATAL
     if os.path.isfile(arguments[0]):
         # The interpreter does the same for a script.
         sys.path[0] = os.path.dirname(os.path.abspath(arguments[0]))

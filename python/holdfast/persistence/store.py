@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import abc
 import builtins
-import re
-import warnings
+import os
 from typing import Any, Callable
 
-from holdfast._engine.stray import warn_of_stray
+from holdfast._engine.stray import is_stray, why_stray
 from holdfast.persistence.errors import BadUri, UnknownScheme
 from holdfast.persistence.persistable import Persistable
-from holdfast.persistence.uri import Uri, is_scheme, warn_of_near_uri
+from holdfast.persistence.uri import Uri, is_scheme, refuse_near_uri
 
 __all__ = ["Persistable", "Store", "make_store", "register"]
-
-_ENDPOINT = re.compile(r"(\[[^/]+\]|[^/:,]+):\d{1,5}($|[,/])")
 
 
 class Store(abc.ABC):
@@ -89,7 +86,7 @@ def make_store(uri: str | Uri, *args: Any, **kwargs: Any) -> Store:
       :class:`~holdfast.persistence.FilesystemStore`
     - any scheme registered with :func:`register`
 
-    Does no IO: an unreachable store is reported by the first call.
+    Does not connect: an unreachable store is reported by the first call.
 
     Args:
         uri: The URI.
@@ -98,18 +95,17 @@ def make_store(uri: str | Uri, *args: Any, **kwargs: Any) -> Store:
 
     Raises:
         UnknownScheme: The message lists the known schemes.
-        BadUri: The URI does not name a store.
+        BadUri: The URI does not name a store, or a path looks like a mistyped URI, such as
+            ``HOST:PORT/jobs``. ``./PATH`` names such a directory.
+        UnusableKey: ``HOLDFAST_PICKLE_KEY_FILE`` names a file that cannot be used.
         TypeError: The constructor does not have one of the arguments. GC3Pie's stores ignore
             unknown arguments, but a misspelt ``allow`` would allow everything.
     """
     parsed = uri if isinstance(uri, Uri) else Uri.parse(str(uri))
-    if _ENDPOINT.match(parsed.text):
-        warnings.warn(
-            f"{parsed} names a local directory; for a cluster, write holdfast://{parsed}",
-            stacklevel=2,
-        )
-    elif parsed.scheme == "file" and not warn_of_near_uri(parsed.text):
-        warn_of_stray("store", parsed.text)
+    if parsed.path == parsed.text:
+        refuse_near_uri(parsed.text)
+    if parsed.scheme == "file" and is_stray(parsed.text) and not os.path.isdir(parsed.path):
+        raise parsed.bad(f"it {why_stray(parsed.text)}")
     constructor = _constructors.get(parsed.scheme)
     if constructor is None:
         raise UnknownScheme(parsed.scheme, parsed.text, _constructors)

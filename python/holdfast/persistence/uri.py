@@ -6,14 +6,15 @@ import re
 from dataclasses import dataclass
 
 from holdfast._engine.credential import hide_tokens
-from holdfast._engine.stray import STRAY, warn_once
+from holdfast._engine.stray import STRAY_OR_BLANK
 from holdfast.persistence.errors import BadUri
 
-__all__ = ["Uri", "hide_tokens", "is_scheme", "warn_of_near_uri"]
+__all__ = ["Uri", "hide_tokens", "is_scheme", "refuse_near_uri"]
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 """RFC 3986, section 3.1."""
-_NEAR_URI = re.compile(r"(holdfast(?:\+tls)?)://?(.*)", re.IGNORECASE | re.DOTALL)
+_LOST_SLASH = re.compile(r"(holdfast(?:\+tls)?):/(?!/)", re.IGNORECASE)
+_ENDPOINT = re.compile(r"(\[[^/]+\]|[^/:,]+):\d{1,5}($|[,/])")
 
 
 @dataclass(frozen=True)
@@ -65,15 +66,26 @@ def is_scheme(text: str) -> bool:
     return _SCHEME.fullmatch(text) is not None
 
 
-def warn_of_near_uri(path: str) -> bool:
-    """Logs a warning if a path resembles a cluster's URI; returns whether it does.
+def refuse_near_uri(path: str) -> None:
+    """Refuses a plain path that was probably meant as a URI.
 
     ``pathlib`` drops one slash of a URI, and a file may put a blank or a byte order mark before it.
+
+    Raises:
+        BadUri: The message gives the URI, and the spelling for a directory.
     """
-    near = _NEAR_URI.fullmatch(path.strip(STRAY + " \xa0"))
-    if near:
-        warn_once(f"{path!r} names a local directory; for a cluster, write {near[1]}://{near[2]}")
-    return near is not None
+    bare = path.strip(STRAY_OR_BLANK)
+    scheme, separator, _ = bare.partition("://")
+    if separator and is_scheme(scheme):
+        meant = bare
+    elif _LOST_SLASH.match(bare):
+        meant = bare.replace(":/", "://", 1)
+    elif _ENDPOINT.match(bare):
+        meant = f"holdfast://{bare}"
+    else:
+        return
+    why = f"it looks like a URI, but is a path; write {meant!r}, or {'./' + path!r} for a directory"
+    raise BadUri(hide_tokens(path), hide_tokens(why))
 
 
 def _decode(text: str, uri: str) -> str:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
 from twisted.internet.defer import Deferred
 
-from holdfast._engine.stray import warn_of_stray
 from holdfast._wire import calls, masters_pb2
 from holdfast._wire import changesources_pb2 as wire
 
@@ -53,7 +52,6 @@ class PlainClaims:
 
     async def _find(self, source: str) -> tuple[int, str]:
         """Returns the id of a change source, created if necessary, and its cluster."""
-        warn_of_stray("change source", source)
         request = wire.FindChangeSourceIdRequest(namespace=self._calls.namespace, name=source)
         response = await self._calls.write(calls.FIND_CHANGE_SOURCE_ID, request)
         return response.changesource_id, response.header.cluster_id

@@ -134,6 +134,9 @@ class Cluster:
             namespace=settings.namespace or namespace_of(credential),
             deadline=DEADLINE_S,
         )
+        # Names are Buildbot's. If a site had to change one, its old and new masters would each
+        # get their own lock or change source.
+        self.client.engine.takes_any_name = True
         self._settings = settings
         self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
         # Problems with the file are reported here, when the master starts.

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from buildbot.config import ConfigErrors
 
+from holdfast._engine.environment import endpoints_of
 from holdfast.buildbot import adapter
 from holdfast.buildbot.service import Holdfast
 from holdfast.buildbot.shared.settings import MQ_TYPE
 from holdfast.buildbot.supervised.files import describe
 from holdfast.buildbot.supervisor.directory import SETTINGS
+from holdfast.errors import BadRequest
 
 if TYPE_CHECKING:
     from holdfast.buildbot.core.supervision import Supervision
@@ -48,6 +50,11 @@ def with_plugin(site: dict[str, Any], supervision: Supervision) -> dict[str, Any
         for name, value in FIXED.items()
         if in_file.get(name, value) != value
     ]
+    if given and "endpoints" not in {**in_file, **in_master}:
+        try:
+            endpoints_of(None, "")
+        except BadRequest as error:
+            errors.append(error.message)
     if errors:
         raise ConfigErrors(errors)
     plugin = Holdfast(**{**(_from_environment() if given else {}), **in_file, **in_master, **FIXED})

@@ -6,7 +6,6 @@ import math
 from dataclasses import dataclass
 
 from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, namespace_of, path_of
-from holdfast._engine.stray import warn_of_stray
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -58,19 +57,34 @@ class Location:
                 known = f"the parameters are {others} and timeout_s"
                 raise uri.bad(f"unknown parameter {name!r}; {known}")
         path = _path(uri, file) if is_secured else None
-        warn_of_stray("namespace", uri.path[1:])
-        return cls(tuple(endpoints), uri.path[1:] or namespace_of(path), wait, path)
+        return cls(tuple(endpoints), _namespace(uri) or namespace_of(path), wait, path)
 
     @property
     def name(self) -> str:
         """The URI, without its parameters."""
         scheme = "holdfast" if self.credential is None else _SECURED
-        return f"{scheme}://{','.join(self.endpoints)}/{self.namespace}"
+        return f"{scheme}://{','.join(self.endpoints)}/{_spelt(self.namespace)}"
 
     @property
     def session_idle(self) -> float:
         """The idle time of the session, in seconds. A write may take half of it."""
         return max(_SESSION_IDLE, 2 * self.wait)
+
+
+def _namespace(uri: Uri) -> str:
+    """The namespace in a URI; empty if it has none."""
+    written = uri.text.partition("?")[0].partition("://")[2].partition("/")[2]
+    if written.endswith("/"):
+        raise uri.bad(
+            f"it ends with a slash; write {written.rstrip('/')!r}, "
+            f"or {_spelt(written)!r} for the namespace {uri.path[1:]!r}"
+        )
+    return uri.path[1:]
+
+
+def _spelt(namespace: str) -> str:
+    """Escapes a slash at the end."""
+    return namespace[:-1] + "%2F" if namespace.endswith("/") else namespace
 
 
 def _path(uri: Uri, given: str | None) -> str:

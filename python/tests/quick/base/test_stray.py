@@ -1,71 +1,111 @@
-"""A name with a stray character still works, and logs one warning."""
+"""Empty names, and new names with a stray character, are refused. Existing ones keep working."""
+
+# guarantee: checked-input
 
 from __future__ import annotations
 
-import pathlib
+import re
 
 import pytest
 
-from holdfast import Client
-from holdfast._engine import stray
+from holdfast import BadRequest, Client, NotApplied, Unavailable
+from holdfast._wire import calls, changesources_pb2, masters_pb2
 from holdfast.instance import Instance
-from holdfast.persistence import FilesystemStore, make_store
+from holdfast.persistence import Object, StoreRefused, make_store
+from holdfast.stm import Store
+from holdfast.transfer import ObjectRow
+from tests.support.cluster import wait_until
 
 pytestmark = pytest.mark.filterwarnings("error")
 
 
-@pytest.fixture
-def warned(caplog, monkeypatch):
-    """Returns this test's warnings, without the explanation of a stray character."""
-    monkeypatch.setattr(stray, "_warned", set())
-    return lambda: [text.partition(" begins or ends with")[0] for text in caplog.messages]
+def refusal(name, meant):
+    return pytest.raises(BadRequest, match=re.escape(repr(name)) + ".*" + re.escape(repr(meant)))
 
 
-def test_namespace_from_a_file_with_crlf(warned, monkeypatch):
-    monkeypatch.setenv("HOLDFAST_NAMESPACE", "prod\r")
-    for _ in range(2):
-        with Client() as client:
-            assert client.namespace == "prod\r"
-            client.in_namespace("\ufeffci").in_namespace("a\tb ")
-    assert warned() == [r"namespace 'prod\r'", r"namespace '\ufeffci'"]
+@pytest.mark.parametrize("form", ["{}\r", "\ufeff{}", "{} ", "\xa0{}"])
+def test_new_stray_namespace_is_refused(cluster, client, namespace, form):
+    name = form.format(namespace)
+    with cluster.client(namespace=name) as stray:
+        for call in (
+            lambda: stray.state.get_object_id("a", "A"),
+            lambda: stray.state.find_object_id("a", "A"),
+            lambda: client.in_namespace(name).locks.hold("job"),
+            stray.watch,
+            lambda: Store(stray).transact(lambda transaction: transaction.put("x", 1)),
+        ):
+            with refusal(name, namespace) as refused:
+                call()
+            assert refused.value.reason == "BAD_REQUEST"
+    with pytest.raises(StoreRefused, match="invisible character"):
+        make_store(f"holdfast://{cluster.text}/{name}").save(Object("Job"))
 
 
-def test_names_of_sources_masters_and_locks(warned, client):
-    for _ in range(2):
-        assert client.changesources.find_id("git\r") != client.changesources.find_id("git")
-        client.masters.find_id("a\n")
-        client.hold_lease("\ufeffb", Instance.random(), 60).close()
-        client.locks.hold("job\r").release()
-    assert warned() == [
-        r"change source 'git\r'",
-        r"master 'a\n'",
-        r"master '\ufeffb'",
-        r"lock 'job\r'",
-    ]
+def test_existing_stray_namespace_is_read_written_and_removed(cluster, client, namespace):
+    name = f"{namespace}\r"
+    client.in_namespace(name).state.import_rows([ObjectRow(1, "a", "A")])
+    assert make_store(f"holdfast://{cluster.text}/{name}").list() == []
+    with cluster.client(namespace=name) as stray:
+        stray.state.set(1, "key", b"1")
+        assert stray.state.get(1, "key").value == b"1"
+        stray.removal.remove_object(1)
+        # A running program is not stopped by a moment without data.
+        stray.locks.hold("job").release()
+    wait_until(lambda: client.removal.remove_namespace(name), "nothing is left")
+    assert client.removal.remove_namespace(name)
 
 
-@pytest.mark.parametrize(
-    "uri",
-    [
-        pathlib.PurePosixPath("holdfast://a:1/jobs"),
-        " holdfast://a:1/jobs",
-        "\ufeffholdfast://a:1/jobs\r",
-    ],
-    ids=["pathlib", "blank", "mark"],
-)
-def test_path_that_resembles_a_cluster(warned, uri):
-    assert all(isinstance(make_store(uri), FilesystemStore) for _ in range(2))
-    advice = "names a local directory; for a cluster, write holdfast://a:1/jobs"
-    assert warned() == [f"{str(uri)!r} {advice}"]
+def test_failed_lookup_is_no_refusal():
+    client = Client("127.0.0.1:1", namespace="prod\r", deadline=0.1)
+    with pytest.raises(Unavailable):
+        client.state.list_objects()
+    with pytest.raises(NotApplied):
+        client.state.get_object_id("a", "A")
+    with pytest.raises(NotApplied):
+        client.in_namespace("prod").masters.find_id("a\r")
 
 
-def test_uri_with_a_stray_character(warned):
-    for uri in ("jobs\r", "holdfast://a:1/jobs\r", "./holdfast:/a", "holdfast://a:1/jobs"):
-        make_store(uri)
-    assert warned() == [r"store 'jobs\r'", r"namespace 'jobs\r'"]
+@pytest.mark.parametrize("name", ["git\r", "\ufeffgit"])
+def test_new_stray_sources_masters_and_locks_are_refused(client, name):
+    for call in (
+        client.changesources.find_id,
+        client.masters.find_id,
+        lambda name: client.hold_lease(name, Instance.random(), 60),
+        client.locks.hold,
+        lambda name: client.locks.lock(name).acquire(),
+    ):
+        with refusal(name, "git"):
+            call(name)
+    assert client.changesources.list_changesources() == client.masters.list_masters() == []
+    client.locks.hold(" a\tb ").release()
 
 
-def test_there_are_256_warnings_at_most(warned):
-    for number in range(stray.WARNINGS_MAX + 1):
-        stray.warn_of_stray("lock", f"{number}\r")
-    assert len(warned()) == len(stray._warned) == 256
+def test_existing_stray_source_and_master_are_used_and_removed(client, namespace):
+    source = changesources_pb2.FindChangeSourceIdRequest(namespace=namespace, name="git\r")
+    master = masters_pb2.FindMasterIdRequest(namespace=namespace, name="a\n")
+    source = client.engine.write(calls.FIND_CHANGE_SOURCE_ID, source).result().changesource_id
+    master = client.engine.write(calls.FIND_MASTER_ID, master).result().master_id
+    with client.hold_lease("a\n", Instance.random(), 60) as lease:
+        lease.claim(client.changesources.find_id("git\r"))
+    assert client.masters.find_id("a\n") == master
+    client.removal.remove_changesource(source)
+    client.removal.remove_master(master)
+
+
+def test_keys_and_objects_are_data(client):
+    object_ = client.state.object("a\r", "A")
+    object_.set("key\r", 1)
+    assert object_.get("key\r") == 1
+
+
+def test_empty_values_are_refused_where_they_would_be_used(monkeypatch):
+    for make in (lambda: Client(namespace=""), lambda: Client().in_namespace("")):
+        with pytest.raises(BadRequest, match="namespace is empty"):
+            make()
+    for variable in ("HOLDFAST_NAMESPACE", "HOLDFAST_ENDPOINTS", "HOLDFAST_CREDENTIAL"):
+        monkeypatch.setenv(variable, "")
+    with pytest.raises(BadRequest, match="HOLDFAST_NAMESPACE is empty"):
+        Client("a:1")
+    with pytest.raises(BadRequest, match="HOLDFAST_ENDPOINTS is empty"):
+        Client(namespace="ci")
+    assert Client("a:1", namespace="ci").namespace == "ci"

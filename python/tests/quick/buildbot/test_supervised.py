@@ -72,6 +72,14 @@ def test_only_the_plugin_in_master_cfg_finds_a_cluster_in_the_environment(argume
     assert arguments("", Holdfast(database="shared", standby=True))["endpoints"] == "ci:7480"
 
 
+def test_empty_variable_does_not_select_the_embedded_node(arguments, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_ENDPOINTS", "")
+    with pytest.raises(ConfigErrors, match="HOLDFAST_ENDPOINTS is empty"):
+        arguments("", Holdfast(database="shared", standby=True))
+    assert "endpoints" not in arguments("")
+    assert arguments("", Holdfast("ci:7480", database="shared", standby=True))["endpoints"]
+
+
 @pytest.mark.parametrize(
     ("text", "given", "error"),
     [

@@ -21,6 +21,8 @@ def test_uri_says_where_the_cluster_is():
     for plain in ("holdfast://a:1", "holdfast://a:1/"):
         made = location(plain)
         assert (made.namespace, made.wait) == ("default", WAIT)
+    made = location("holdfast://a:1/ci/jobs%2F")
+    assert (made.namespace, made.name) == ("ci/jobs/", "holdfast://a:1/ci/jobs%2F")
     # Writes get the full time-out.
     assert location("holdfast://a:1/n?timeout_s=3600").session_idle == 7200
 
@@ -41,6 +43,8 @@ def test_uri_says_where_the_cluster_is():
             "holdfast://a:1/n?time=3",
             "unknown parameter 'time'; the parameters are peers and timeout_s",
         ),
+        ("holdfast://a:1/jobs/", "write 'jobs', or 'jobs%2F' for the namespace 'jobs/'"),
+        ("holdfast://a:1/jobs/?peers=b", "it ends with a slash"),
         ("holdfast://a:1/n?timeout_s=0", "is '0'; it must be"),
         ("holdfast://a:1/n?timeout_s=43201", "is '43201'; it must be 0.001 to 43200 seconds"),
         ("holdfast://a:1/n?timeout_s=1min", "is '1min'"),

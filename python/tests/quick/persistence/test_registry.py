@@ -106,9 +106,33 @@ def test_class_of_a_user_hands_its_url_on():
     assert Own().url is None
 
 
-@pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("endpoints", ["127.0.0.1:7480,127.0.0.1:7490", "[::1]:7480/jobs"])
-def test_endpoints_without_a_scheme_are_a_directory_with_a_warning(endpoints):
-    with pytest.warns(UserWarning, match="write holdfast://"):
-        assert isinstance(make_store(endpoints), FilesystemStore)
-    assert isinstance(make_store(f"./{endpoints}"), FilesystemStore)
+# guarantee: stores-from-uris, checked-input
+@pytest.mark.parametrize(
+    ("path", "meant"),
+    [
+        ("127.0.0.1:7480,127.0.0.1:7490", "holdfast://127.0.0.1:7480,127.0.0.1:7490"),
+        ("[::1]:7480/jobs", "holdfast://[::1]:7480/jobs"),
+        ("holdfast:/a:1/jobs", "holdfast://a:1/jobs"),
+        (" holdfast://a:1/jobs", "holdfast://a:1/jobs"),
+        ("\ufeffholdfast+tls://a:1/jobs\r", "holdfast+tls://a:1/jobs"),
+        (" file:///jobs", "file:///jobs"),
+    ],
+)
+def test_mistyped_uri_is_no_directory(path, meant, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    id_ = FilesystemStore(path).save([1])
+    with pytest.raises(BadUri) as refused:
+        make_store(path)
+    assert f"write {meant!r}, or {'./' + path!r}" in str(refused.value)
+    store = make_store(f"./{path}")
+    assert store.load(id_) == [1]
+    store.remove(id_)
+    assert store.list() == []
+
+
+def test_directory_with_a_stray_character_must_exist(tmp_path):
+    path = f"{tmp_path}/jobs\r"
+    with pytest.raises(BadUri, match=r"did you mean '.*/jobs'"):
+        make_store(path)
+    id_ = FilesystemStore(path).save([1])
+    assert make_store(path).load(id_) == [1]

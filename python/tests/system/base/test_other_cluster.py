@@ -12,14 +12,14 @@ from holdfast import Client, Compacted, LeaseLost, NotApplied, OtherCluster, Out
 from holdfast._engine import loop
 from holdfast._engine.pool import ForeignClusterError, Pool
 from holdfast._wire import calls, state_pb2
-from holdfast.errors import Header
+from holdfast.errors import Header, HoldfastError
 from holdfast.instance import Instance
 from holdfast.lease import Loss
 from tests.support.cluster import wait_until, wait_until_disconnected
 from tests.support.fork import in_child
 from tests.support.patience import hurried
 from tests.support.place import give_out
-from tests.support.proxy import Flow
+from tests.support.proxy import Flow, Proxy
 from tests.support.scale import HANG, NEVER, bound, expiring
 
 pytestmark = pytest.mark.usefixtures("slow_nodes")
@@ -245,6 +245,27 @@ def test_endpoints_of_two_clusters_are_refused(cluster, hidden_cluster, namespac
             client.watch()
         # A node that is asked directly reports its own identity.
         assert [client.cluster.status(one).header.cluster_id for one in mixed] == ids
+
+
+# A node without a leader replies for its cluster, but answers no call.
+def test_two_clusters_are_refused_if_the_first_has_no_leader(cluster, faulty_cluster, caplog):
+    faulty_cluster.kill(1, 2)
+    with Proxy(cluster.endpoints[0]) as late:
+        late.refuse()
+        mixed = [faulty_cluster.endpoints[0], late.address]
+        with Client(mixed) as client:
+
+            def call():
+                with hurried(expiring(1.0), client), pytest.raises(HoldfastError) as failed:
+                    client.state.get_object_id("a", "A")
+                return failed.value
+
+            wait_until(lambda: call() and client.engine.runtime.pool.cluster, "the first replies")
+            late.listen()
+            refused = wait_until(lambda: isinstance(e := call(), Refused) and e, "it is refused")
+    assert refused.reason == "TWO_CLUSTERS"
+    assert all(address in str(refused) for address in mixed)
+    assert "one cluster only" not in caplog.text
 
 
 # A client whose cluster is down does not switch to another cluster that answers.

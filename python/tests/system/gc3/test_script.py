@@ -180,11 +180,12 @@ def test_script_of_its_own_fails_with_a_status(home):
     assert "error: store unavailable" in printed
 
 
-def test_launcher_warns_of_a_url_that_gc3pie_takes_for_a_directory(home):
+def test_launcher_refuses_a_url_that_gc3pie_takes_for_a_directory(home):
     (home.directory / "nothing.py").touch()
     assert not home.run("nothing.py", "-u", "holdfast://a:1/jobs")
-    printed = home.run("nothing.py", "-u", "\ufeffholdfast://a:1/jobs")
-    assert "names a local directory; for a cluster, write holdfast://a:1/jobs" in printed
+    assert not home.run("nothing.py", "-u", "./\ufeffholdfast://a:1/jobs")
+    for option in (["-u", "\ufeffholdfast://a:1/jobs"], ["--store-url=\ufeffholdfast://a:1/jobs"]):
+        assert "write 'holdfast://a:1/jobs'" in home.fail("nothing.py", *option)
 
 
 def test_launcher_says_how_it_is_used(home):

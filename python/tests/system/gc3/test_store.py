@@ -218,6 +218,16 @@ def test_key_that_cannot_be_used_stops_the_first_call(url, tmp_path, monkeypatch
         store.list()
 
 
+def test_namespace_that_ends_with_a_slash_needs_an_escape(url):
+    with pytest.raises(BadUri, match="%2F"):
+        make_store(url.replace("?", "/?")).list()
+    store = make_store(url.replace("?", "%2F?"))
+    id_ = store.save(Job("x"))
+    # A session writes the URL to disk, and reads it again.
+    assert make_store(str(store.url)).list() == [id_]
+    assert make_store(url).list() == []
+
+
 def test_longest_key_is_used(url, tmp_path, monkeypatch):
     monkeypatch.setenv("HOLDFAST_PICKLE_KEY_FILE", str(tmp_path / "key"))
     (tmp_path / "key").write_bytes(b"k" * 2**20)
