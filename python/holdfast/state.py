@@ -9,14 +9,13 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from holdfast import exclusive, transfer
 from holdfast._engine import arguments, jitter, task
 from holdfast._wire import calls, common_pb2, state_pb2
-from holdfast.errors import BadRequest, NotApplied, NotFound
+from holdfast.errors import BadRequest, Header, NotApplied, NotFound
 from holdfast.follow import Follower
 
 if TYPE_CHECKING:
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
-log = logging.getLogger("holdfast")
-
 VALUE_BYTES_MAX = 1 << 20
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
@@ -37,8 +34,6 @@ ROUNDS_AT_ONCE = 3
 comparison and retries at once."""
 _UPDATE_PAUSE_FIRST = 0.0005
 """Pause after a lost comparison in an update, in seconds; doubled up to 64 times this."""
-_WARNED_MAX = 256
-"""The most removed objects that a client warns of. Further warnings would only fill the log."""
 
 T = TypeVar("T")
 
@@ -129,16 +124,13 @@ class State:
     look the ids up by name again.
     """
 
-    def __init__(
-        self, context: Context, fence: AnyFence | None = None, *, needs_object: bool = False
-    ) -> None:
+    def __init__(self, context: Context, fence: AnyFence | None = None) -> None:
         self._context = context
         self._fence = fence
-        self._needs_object = needs_object
 
     def for_kept_ids(self) -> State:
-        """Returns a view of the current cluster, in which reading a removed object is an error."""
-        return State(self._context.here(), self._fence, needs_object=True)
+        """Returns a view of the current cluster, whose calls never go to another one."""
+        return State(self._context.here(), self._fence)
 
     def with_fence(self, fence: AnyFence) -> State:
         """Returns a view whose writes of values are applied only while a claim or a lock is held.
@@ -171,24 +163,32 @@ class State:
         request = self._object_request(name, class_name, only_existing=False)
         return (await self._context.write(calls.GET_OBJECT_ID, request)).object_id
 
-    async def find_object_id(self, name: str, class_name: str) -> int | None:
-        """Returns the id of an object, or None if it does not exist; creates nothing."""
+    async def find_object_id(
+        self, name: str, class_name: str, *, local: bool = False
+    ) -> int | None:
+        """Returns the id of an object, or None if it does not exist; creates nothing.
+
+        ``local`` is as for :meth:`get`.
+        """
         request = self._object_request(name, class_name, only_existing=True)
+        request.read.local = local
         try:
             return (await self._context.read(calls.GET_OBJECT_ID, request)).object_id
         except NotFound:
             return None
 
     async def get(self, object_id: int, name: str, *, local: bool = False) -> Value | None:
-        """Returns the value of a key, or None if the key or the object does not exist.
-
-        The first read with the id of a removed object logs a warning.
+        """Returns the value of a key, or None if it has none or the id was never issued.
 
         Args:
             object_id: the id of the object.
             name: the name of the key.
             local: read the state of the node that answers, which may be out of date. Needs no
                 quorum.
+
+        Raises:
+            NotFound: the object was removed. Look its name up again, because the name may have a
+                new object with this key.
         """
         request = state_pb2.GetStateRequest(
             read=common_pb2.ReadOptions(local=local),
@@ -197,17 +197,13 @@ class State:
             name=name,
         )
         got = await self._context.read(calls.GET_STATE, request)
-        if got.is_object_gone and self._needs_object:
-            raise NotFound("UNKNOWN_OBJECT", f"object {object_id} was removed")
-        warned = self._context.engine.runtime.removed_objects
-        if got.is_object_gone and request.object_id not in warned and len(warned) < _WARNED_MAX:
-            warned.add(request.object_id)
-            log.warning(
-                "object %d was removed, or is not of namespace %s, so it has no values; "
-                "look its name up again",
-                request.object_id,
-                request.namespace or "default",
+        if got.is_object_gone:
+            message = (
+                f"object {object_id} was removed, or is not of namespace {request.namespace}; "
+                "look its name up again"
             )
+            fields = {"object_id": str(object_id)}
+            raise NotFound("UNKNOWN_OBJECT", message, fields, Header.of(got.header))
         return Value(got.value, got.mod_revision, got.header.revision) if got.found else None
 
     async def get_many(self, object_id: int, names: Sequence[str]) -> list[StateItem]:
@@ -377,7 +373,7 @@ class State:
             NotApplied: other writes kept coming in between until the deadline.
         """
         deadline, context = self._context.deadline(), self._context.here()
-        found = await State(context, needs_object=self._needs_object).get(object_id, name)
+        found = await State(context).get(object_id, name)
         value, mod_revision = (None, 0) if found is None else (found.value, found.mod_revision)
         nth = 0
         while True:

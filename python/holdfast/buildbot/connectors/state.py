@@ -160,9 +160,9 @@ class StateConnector:
         found = self._thd_find_object(conn, objectid)
         if found is None or self.is_local(found, name):
             return self.stock.thdGetState(conn, objectid, name, default=default)
-        place = self._thd_place(found)
-        get = self._get_request(place.object_id, name)
-        response = self._calls.start_read(calls.GET_STATE, get, place.cluster).result()
+        response = self._thd_read(found, name)
+        if response.is_object_gone:
+            response = self._thd_read(found, name)
         return self._got(response, objectid, name, default)
 
     def thdSetState(  # noqa: N802
@@ -272,6 +272,11 @@ class StateConnector:
             response = await self._calls.write(calls.GET_OBJECT_ID, self._id_request(found))
             place = found.place = Place(response.object_id, response.header.cluster_id)
         return place
+
+    def _thd_read(self, found: NamedObject, key: str) -> wire.GetStateResponse:
+        place = self._thd_place(found)
+        get = self._get_request(place.object_id, key)
+        return self._calls.start_read(calls.GET_STATE, get, place.cluster).result()
 
     def _thd_place(self, found: NamedObject) -> Place:
         response = self._calls.start_write(calls.GET_OBJECT_ID, self._id_request(found)).result()

@@ -26,14 +26,19 @@ def test_removed_object_ends_its_watch_and_frees_its_name(client, object_id):
     assert client.state.get_object_id("a", "A") > object_id
 
 
-def test_read_with_a_removed_id_warns_once(client, object_id, caplog):
-    def warnings():
-        assert client.state.get(object_id, "key") is None
-        return caplog.text.count(f"object {object_id} was removed")
-
-    assert warnings() == 0
+def test_read_with_a_removed_id_is_refused(client, object_id):
+    assert client.state.get(object_id, "key") is None
     client.removal.remove_object(object_id)
-    assert [warnings(), warnings()] == [1, 1]
+    client.state.object("a", "A").set("key", 1)
+    for local in (False, True):
+        with pytest.raises(NotFound, match=f"object {object_id} was removed") as refused:
+            client.state.get(object_id, "key", local=local)
+        assert refused.value.reason == "UNKNOWN_OBJECT"
+    with pytest.raises(NotFound):
+        client.state.atomic_create(object_id, "key", lambda: pytest.fail("the key exists"))
+    new = client.state.find_object_id("a", "A", local=True)
+    assert new > object_id
+    assert client.state.get(new + 10**9, "key") is None
 
 
 def test_what_a_lease_uses_stays(client, namespace, object_id):

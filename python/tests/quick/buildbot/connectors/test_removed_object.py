@@ -4,6 +4,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from holdfast.buildbot.connectors import StateConnector
 from holdfast.client import Client
 from tests.quick.buildbot.connectors.databases import Master, Reactor
@@ -26,3 +28,21 @@ def test_each_call_finds_the_new_object(master: Master, client: Client) -> None:
     remove()
     wait(other.setState, handle, "key", "by another master")
     assert wait(state.getState, handle, "key") == "by another master"
+
+
+def test_blocking_read_survives_a_removal_after_its_lookup(
+    master: Master, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = StateConnector(master.db.state, client)
+    handle, look_up = wait(state.getObjectId, "o", "C"), state._thd_place
+
+    def overtaken(found):
+        monkeypatch.setattr(state, "_thd_place", look_up)
+        place = look_up(found)
+        client.removal.remove_object(place.object_id)
+        client.state.object("o", "C").set("key", "new")
+        return place
+
+    monkeypatch.setattr(state, "_thd_place", overtaken)
+    with state.db.pool.engine.connect() as connection:
+        assert state.thdGetState(connection, handle, "key") == "new"
