@@ -6,16 +6,15 @@ option ``-u`` of a session-based script. GC3Pie's own tools do not import it; th
 ``holdfast-gc3`` runs them with these stores registered.
 
 ``store`` and ``errors`` define the store and its errors, and ``failures`` makes GC3Pie's programs
-report them. ``trust`` reads the protection against foreign tasks from the environment. ``moving``
-moves tasks from other stores. ``launcher`` is the command.
+report them. ``moving`` moves tasks from other stores. ``launcher`` is the command.
 """
 
 from __future__ import annotations
 
 from holdfast.gc3 import failures
-from holdfast.gc3.errors import ForeignId, LoadError, UnusableKey
+from holdfast.gc3.errors import ForeignId, LoadError
 from holdfast.gc3.store import HoldfastStore, register
-from holdfast.persistence.errors import StoreUnavailable
+from holdfast.persistence.errors import StoreUnavailable, UnusableKey
 
 __all__ = ["ForeignId", "HoldfastStore", "LoadError", "StoreUnavailable", "UnusableKey"]
 

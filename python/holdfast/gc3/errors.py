@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc3libs.exceptions
 
 from holdfast import persistence
-from holdfast.persistence.errors import StoreError
 
 
 class LoadError(persistence.LoadError, gc3libs.exceptions.LoadError):
@@ -25,15 +24,3 @@ class ForeignId(LoadError):
 
     def __str__(self) -> str:
         return f"{super().__str__()}; the id belongs to another store"
-
-
-class UnusableKey(StoreError):
-    """The file with the signing key cannot be used."""
-
-    def __init__(self, path: str, why: str) -> None:
-        self.path = path
-        self.why = why
-        super().__init__(path, why)
-
-    def __str__(self) -> str:
-        return f"cannot use the signing key in {self.path}: {self.why}"

@@ -12,9 +12,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from holdfast.gc3.errors import ForeignId, UnusableKey
+from holdfast.gc3.errors import ForeignId
 from holdfast.gc3.store import NOT_TO_BE_IGNORED
-from holdfast.gc3.trust import ALLOW, KEY_FILE
 from holdfast.persistence.errors import (
     BadUri,
     DamagedObject,
@@ -23,7 +22,9 @@ from holdfast.persistence.errors import (
     StoreUnavailable,
     UnloadableObject,
     UntrustedObject,
+    UnusableKey,
 )
+from holdfast.persistence.trust import ALLOW, KEY_FILE
 
 FATAL = 1
 """The exit status of GC3Pie's scripts after a fatal error."""

@@ -96,8 +96,12 @@ class _Source:
     def __init__(self, place: str) -> None:
         self.url = Url(place)
         is_ours = self.url.scheme == "file" and Path(self.url.path, "next-id").exists()
-        make_store = persistence.make_store if is_ours else gc3libs.persistence.make_store
-        self.store: Any = make_store(str(self.url))
+        self.store: Any = (
+            # The key in the environment is the target's.
+            persistence.make_store(str(self.url), key=None)
+            if is_ours
+            else gc3libs.persistence.make_store(str(self.url))
+        )
 
     def list(self) -> list[Any]:
         """The ids of all objects."""

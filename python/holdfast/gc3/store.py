@@ -25,9 +25,8 @@ import gc3libs.persistence.store
 import gc3libs.workflow
 from gc3libs.url import Url
 
-from holdfast.gc3 import trust
-from holdfast.gc3.errors import ForeignId, LoadError, UnusableKey
-from holdfast.persistence import ids
+from holdfast.gc3.errors import ForeignId, LoadError
+from holdfast.persistence import ids, trust
 from holdfast.persistence.cluster.location import Location
 from holdfast.persistence.cluster.store import backend
 from holdfast.persistence.errors import (
@@ -39,6 +38,7 @@ from holdfast.persistence.errors import (
     UnloadableObject,
     UnsteadyTree,
     UntrustedObject,
+    UnusableKey,
 )
 from holdfast.persistence.objects import ObjectStore
 from holdfast.persistence.persistable import Object
@@ -98,7 +98,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
         found: Location | StoreError
         try:
             found = Location.of(Uri.parse(str(url)))
-            key = trust.key() if key is None else key
+            key = trust.key_in_environment() if key is None else key
         except StoreError as error:
             found = error
         fields = {
@@ -108,7 +108,7 @@ class HoldfastStore(ObjectStore, gc3libs.persistence.store.Store):
             backend(str(url).partition("?")[0], found),
             protocol=protocol,
             key=key,
-            allow=trust.allow() if allow is None else allow,
+            allow=trust.allow_in_environment() if allow is None else allow,
             extra_fields=fields,
         )
         self.url = url

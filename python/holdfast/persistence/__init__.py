@@ -44,6 +44,7 @@ from holdfast.persistence.errors import (
     UnsteadyTree,
     UnstorableObject,
     UntrustedObject,
+    UnusableKey,
 )
 from holdfast.persistence.files import FilesystemStore
 from holdfast.persistence.objects import Listed
@@ -74,6 +75,7 @@ __all__ = [
     "UnsteadyTree",
     "UnstorableObject",
     "UntrustedObject",
+    "UnusableKey",
     "Uri",
     "copy_all",
     "make_store",

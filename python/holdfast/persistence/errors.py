@@ -162,6 +162,18 @@ class UntrustedObject(StoreError):
         return f"refused to load {self.what}: {self.why}"
 
 
+class UnusableKey(StoreError):
+    """The file with the signing key cannot be used."""
+
+    def __init__(self, path: str, why: str) -> None:
+        self.path = path
+        self.why = why
+        super().__init__(path, why)
+
+    def __str__(self) -> str:
+        return f"cannot use the signing key in {self.path}: {self.why}"
+
+
 class UnsteadyTree(StoreError):
     """Other callers kept changing the objects of a tree while it was being loaded."""
 

@@ -25,6 +25,7 @@ from typing import Any, Callable
 
 from blake3 import blake3
 
+from holdfast._allowed import Allowed, first_refused
 from holdfast._engine import arguments
 from holdfast.errors import Applied
 from holdfast.persistence import ids
@@ -49,7 +50,6 @@ from holdfast.persistence.pickling import (
     Unpickling,
     children_in,
     dump,
-    first_refused,
 )
 from holdfast.persistence.record import (
     CODEC,
@@ -62,7 +62,7 @@ from holdfast.persistence.record import (
 )
 from holdfast.persistence.store import Store
 from holdfast.persistence.tree import children_first, no_collection
-from holdfast.persistence.trust import Allowed, Signer
+from holdfast.persistence.trust import Default, Signer, allow_in_environment, key_in_environment
 
 log = logging.getLogger("holdfast.persistence")
 
@@ -94,14 +94,18 @@ class ObjectStore(Store):
     Args:
         backend: The storage for the records: a :class:`~holdfast.persistence.backend.Backend`.
         protocol: The protocol of ``pickle``, 2 or higher.
-        key: A key to sign objects with. Objects without a valid signature are not loaded.
+        key: A key to sign objects with. Objects without a valid signature are not loaded. None: no
+            key. The default is the key in the file ``HOLDFAST_PICKLE_KEY_FILE``, or else None.
         allow: The names that pickles may use: ``package.module.Name``, or ``package.*`` for all
-            classes of a package. Objects that use other names are neither loaded nor saved. By
-            default, everything is allowed, so anybody who can write to the store can run code in
-            programs that load from it.
+            classes of a package. Objects that use other names are neither loaded nor saved. None
+            allows everything, so anybody who can write to the store can run code in programs that
+            load from it. The default is the list in ``HOLDFAST_PICKLE_ALLOW``, or else None.
         extra_fields: Further searchable metadata: names, and functions that return the value for an
             object. An entry is omitted if its value is None, or if its function raises an
             exception, which is logged.
+
+    Raises:
+        UnusableKey: The key file cannot be read, or its key is shorter than 16 bytes.
     """
 
     def __init__(
@@ -109,10 +113,12 @@ class ObjectStore(Store):
         backend: Backend,
         *,
         protocol: int = pickle.HIGHEST_PROTOCOL,
-        key: bytes | None = None,
-        allow: Iterable[str] | None = None,
+        key: bytes | Default | None = Default.FROM_ENVIRONMENT,
+        allow: Iterable[str] | Default | None = Default.FROM_ENVIRONMENT,
         extra_fields: Mapping[str, Callable[[Any], object]] | None = None,
     ) -> None:
+        key = key_in_environment() if isinstance(key, Default) else key
+        allow = allow_in_environment() if isinstance(allow, Default) else allow
         self._backend = backend
         self._protocol = protocol
         self._signer = None if key is None else Signer(key)
@@ -483,7 +489,7 @@ class ObjectStore(Store):
         ours = {} if self._signer is None else {SIGNATURE: Signer.UNSIGNED}
         if type(obj) is not Object:
             ours[CODEC] = _PICKLE
-            refused = self._allowed and first_refused(view.payload, self._allowed)
+            refused = self._allowed and first_refused(view.payload, self._allowed, pickles=2)
             if refused:
                 why = f"it uses {refused}, which is not allowed, so it could not be loaded again"
                 raise UnstorableObject(class_name, why)

@@ -16,10 +16,10 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple
 
+from holdfast._allowed import Allowed, NotAllowedError, Unpickler
 from holdfast.persistence.errors import DamagedObject, UntrustedObject
 from holdfast.persistence.persistable import Object
 from holdfast.persistence.record import Stored
-from holdfast.persistence.trust import Allowed
 
 _SELF = -1
 """Refers to the object itself."""
@@ -87,21 +87,6 @@ def _attributes(state: object) -> list[object]:
     return [one for part in parts for one in (part.values() if isinstance(part, dict) else [part])]
 
 
-def first_refused(payload: bytes, allowed: Allowed) -> str | None:
-    """Returns the first name in a pickle that is not allowed; None if all names are.
-
-    Checks the same names as a load, but creates no objects and runs no code of the pickle.
-    """
-    reader = _NameReader("an object", io.BytesIO(payload), lambda _: _Inert(), allowed)
-    try:
-        # How to create the object, and its state.
-        reader.load()
-        reader.load()
-    except UntrustedObject:
-        return reader.last
-    return None
-
-
 class Plain:
     """A plain object during a load; has the same methods as :class:`Unpickling`."""
 
@@ -129,7 +114,7 @@ class Unpickling:
         self._others: Mapping[int, Any] = {}
         self._made: Any = None
         self._is_made = False
-        self._unpickler = _Unpickler(self._name, io.BytesIO(stored.payload), self._find, allowed)
+        self._unpickler = _Unpickler(stored.payload, self._find, allowed)
 
     def make(self, others: Mapping[int, Any]) -> Any:
         """Creates the object without its state, from objects that exist already.
@@ -144,7 +129,10 @@ class Unpickling:
         """
         self._others = others
         make, arguments = self._read(2)
-        self._made = make(*arguments)
+        try:
+            self._made = make(*arguments)
+        except NotAllowedError as error:
+            raise UntrustedObject(self._name, str(error)) from None
         self._is_made = True
         return self._made
 
@@ -174,6 +162,8 @@ class Unpickling:
     def _read(self, count: int) -> tuple[Any, ...]:
         try:
             parts = self._unpickler.load()
+        except NotAllowedError as error:
+            raise UntrustedObject(self._name, str(error)) from None
         except (pickle.UnpicklingError, EOFError) as error:
             raise DamagedObject(self._name, f"its pickle is invalid: {error}") from error
         if not isinstance(parts, tuple) or len(parts) != count:
@@ -223,57 +213,13 @@ class _Pickler(pickle.Pickler):
         return place
 
 
-class _Unpickler(pickle.Unpickler):
-    def __init__(
-        self,
-        name: str,
-        stream: io.BytesIO,
-        find: Callable[[object], Any],
-        allowed: Allowed | None,
-    ) -> None:
-        super().__init__(stream)
-        self._name = name
+class _Unpickler(Unpickler):
+    def __init__(self, data: bytes, find: Callable[[object], Any], allowed: Allowed | None) -> None:
+        super().__init__(data, allowed)
         self._find = find
-        self._allowed = allowed
 
     def persistent_load(self, place: object) -> Any:
         return self._find(place)
-
-    def find_class(self, module: str, name: str) -> Any:
-        if self._allowed is None:
-            return super().find_class(module, name)
-        if self._allowed.may_import(module):
-            found = super().find_class(module, name)
-            if self._allowed.allows(module, name, found):
-                return found
-        raise UntrustedObject(self._name, f"it uses {module}.{name}, which is not allowed")
-
-
-class _NameReader(_Unpickler):
-    last = ""
-    """The last name that was checked."""
-
-    def find_class(self, module: str, name: str) -> Any:
-        self.last = f"{module}.{name}"
-        super().find_class(module, name)
-        return _Inert
-
-
-class _Inert:
-    """Replaces each object that the pickle would create."""
-
-    def __new__(cls, *_: object, **__: object) -> _Inert:
-        return super().__new__(cls)
-
-    def __init__(self, *_: object, **__: object) -> None: ...
-
-    def __setstate__(self, _: object) -> None: ...
-
-    def __setitem__(self, _: object, __: object) -> None: ...
-
-    def add(self, _: object) -> None: ...
-
-    append = extend = add
 
 
 def _set_state(made: Any, state: Any) -> None:

@@ -5,79 +5,78 @@ a key, which signs each object completely (its id, class, metadata, references a
 list of the names that pickles may use. All signatures of a tree are checked before anything is
 unpickled, and each name before it is imported.
 
+Their defaults come from the environment, because keys do not belong in URIs:
+
+- ``HOLDFAST_PICKLE_KEY_FILE``: a file with the signing key. White space around the key is ignored.
+- ``HOLDFAST_PICKLE_ALLOW``: the names, separated by commas, for example ``gc3libs.*,jobs.*``.
+
 Signatures do not prevent replacing an object by an older version of itself.
 """
 
 from __future__ import annotations
 
+import enum
 import hmac
-from collections.abc import Iterable
+import os
+from pathlib import Path
 from typing import NoReturn
 
+from holdfast._allowed import Allowed
 from holdfast._engine import arguments
-from holdfast.persistence.errors import UntrustedObject
+from holdfast.persistence.errors import UntrustedObject, UnusableKey
 from holdfast.persistence.record import SIGNATURE, Record
 
-_HARMLESS = frozenset(
-    {
-        "_codecs.encode",
-        "builtins.bytearray",
-        "builtins.complex",
-        "builtins.frozenset",
-        "builtins.object",
-        "builtins.range",
-        "builtins.set",
-        "builtins.slice",
-        "collections.Counter",
-        "collections.OrderedDict",
-        "collections.deque",
-        "copyreg.__newobj__",
-        "copyreg.__newobj_ex__",
-        "copyreg._reconstructor",
-        "datetime.date",
-        "datetime.datetime",
-        "datetime.time",
-        "datetime.timedelta",
-        "datetime.timezone",
-        "decimal.Decimal",
-        "holdfast.persistence.envelope.Envelope",
-        "uuid.UUID",
-    }
-)
-"""Names that every list allows, because they only create values."""
+# Pickled stores name the class `Allowed` in this module.
+__all__ = ["Allowed", "Default", "Signer", "allow_in_environment", "key_in_environment"]
+
+KEY_FILE = "HOLDFAST_PICKLE_KEY_FILE"
+ALLOW = "HOLDFAST_PICKLE_ALLOW"
+
+_KEY_BYTES_MIN = 16
+"""The shortest key. Shorter ones can be guessed."""
+_KEY_BYTES_MAX = 1 << 20
+"""The largest key file. A device or a pipe may have no end."""
 
 
-class Allowed:
-    """The names that pickles may use.
+class Default(enum.Enum):
+    """Marks an option that was not given; None turns it off."""
 
-    ``package.module.Name`` allows exactly that name, ``package.*`` all classes of that package or
-    module and of those below it. What counts is where a class is defined, not where it is imported.
+    FROM_ENVIRONMENT = enum.auto()
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+def key_in_environment() -> bytes | None:
+    """Reads the signing key; returns None if none is configured.
+
+    Raises:
+        UnusableKey: The file cannot be read, or the key is too short or too long.
     """
+    path = os.environ.get(KEY_FILE)
+    if not path:
+        return None
+    try:
+        with Path(path).open("rb") as file:
+            content = file.read(_KEY_BYTES_MAX + 1)
+    except OSError as error:
+        raise UnusableKey(path, error.strerror or str(error)) from error
+    if len(content) > _KEY_BYTES_MAX:
+        raise UnusableKey(path, f"the file is larger than {_KEY_BYTES_MAX:,} bytes (the limit)")
+    found = content.strip()
+    if len(found) < _KEY_BYTES_MIN:
+        raise UnusableKey(
+            path, f"the key is {len(found)} bytes; it must be at least {_KEY_BYTES_MIN}"
+        )
+    return found
 
-    def __init__(self, names: Iterable[str]) -> None:
-        listed = [names] if isinstance(names, str) else list(names)
-        self._exact = _HARMLESS.union(name for name in listed if not name.endswith(".*"))
-        self._packages = tuple(name[:-2] for name in listed if name.endswith(".*"))
-        self._modules = {name[:at] for name in self._exact for at in _dots(name)}
 
-    def may_import(self, module: str) -> bool:
-        """Whether this module may be imported, which runs its code."""
-        return module in self._modules or self._is_packaged(module)
-
-    def allows(self, module: str, name: str, found: object) -> bool:
-        """Whether the object with this name may be used."""
-        if "." not in name and f"{module}.{name}" in self._exact:
-            return True
-        home = getattr(found, "__module__", None)
-        called = getattr(found, "__qualname__", None)
-        if not isinstance(home, str) or not isinstance(called, str):
-            return False
-        if f"{home}.{called}" in self._exact:
-            return True
-        return self._is_packaged(home) and isinstance(found, type)
-
-    def _is_packaged(self, module: str) -> bool:
-        return any(module == name or module.startswith(name + ".") for name in self._packages)
+def allow_in_environment() -> list[str] | None:
+    """The names that pickles may use; None for all names."""
+    listed = os.environ.get(ALLOW)
+    if listed is None:
+        return None
+    return [name.strip() for name in listed.split(",") if name.strip()]
 
 
 class Signer:
@@ -129,7 +128,3 @@ class Signer:
             raise UntrustedObject(f"object {id_}", "it is not signed, and this store has a key")
         if not hmac.compare_digest(signature.encode(), self.sign(id_, record).encode()):
             raise UntrustedObject(f"object {id_}", "its signature is wrong")
-
-
-def _dots(name: str) -> list[int]:
-    return [at for at, character in enumerate(name) if character == "."]

@@ -32,8 +32,8 @@ variables or none.
 
 Keys are None, bools, ints, floats, strs, bytes, and tuples of these. Values are stored as bytes or
 as JSON if that represents them exactly, and as pickles otherwise. Loading a pickle can run any
-code: use ``Store(..., allow_pickle=False)`` unless you trust every program that writes to the
-namespace. A key takes at most 1 KiB, a value 1 MiB, and a commit 4,096 variables and 8 MiB.
+code, so a store takes only the standard library's plain value types; ``Store(..., allow=[...])``
+adds classes. A key takes at most 1 KiB, a value 1 MiB, and a commit 4,096 variables and 8 MiB.
 
 ``store``, ``copies`` and ``transaction`` have the calls. ``key`` and ``value`` encode keys and
 values. ``commit`` sends one commit until its outcome is known. ``transact`` runs functions,

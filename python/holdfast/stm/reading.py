@@ -13,6 +13,7 @@ from .value import from_wire
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from holdfast._allowed import Allowed
     from holdfast.changesources import AnyFence
     from holdfast.client import Client
 
@@ -24,10 +25,10 @@ class Reader:
 
     Args:
         client: has the namespace and the deadline.
-        allow_pickle: whether to load pickles.
+        allow_pickle: which pickles to load and store.
     """
 
-    def __init__(self, client: Client, *, allow_pickle: bool) -> None:
+    def __init__(self, client: Client, *, allow_pickle: bool | Allowed) -> None:
         self.client = client
         self.allow_pickle = allow_pickle
         self.fence: AnyFence | None = None

@@ -7,6 +7,7 @@ import dataclasses
 import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
+from holdfast._allowed import Allowed
 from holdfast._engine import arguments
 from holdfast.client import Client
 from holdfast.errors import Unavailable
@@ -20,10 +21,10 @@ from .queue import Queue
 from .reading import Reader, until
 from .transact import Runner
 from .transaction import Isolation, Transaction
-from .value import Snapshot, Variable
+from .value import PLAIN_TYPES, Snapshot, Variable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from holdfast.changesources import AnyFence
 
@@ -51,9 +52,12 @@ class Store:
             applied. Otherwise, these calls take up to the client's deadline. 0 selects the default,
             because no call can succeed in no time.
         writes: which copies a commit writes.
-        allow_pickle: whether to pickle values that JSON cannot represent, and to load pickles.
-            Loading a pickle can run any code. Without pickles, the programs of a namespace need not
-            trust each other.
+        allow_pickle: which values that JSON cannot represent are stored and loaded as pickles.
+            None: the standard library's plain value types, such as tuples, sets, dates and
+            decimals, and the classes in ``allow``. False: none. True: all, so any program that
+            writes to the namespace can run code in this one. Other values raise ``CodecError``.
+        allow: further names that pickles may use: ``package.module.Name``, or ``package.*`` for all
+            classes of a package.
     """
 
     def __init__(
@@ -64,15 +68,17 @@ class Store:
         namespace: str | None = None,
         budget: float = BUDGET,
         writes: Writes = Writes.ALL,
-        allow_pickle: bool = True,
+        allow_pickle: bool | None = None,
+        allow: Iterable[str] | None = None,
     ) -> None:
         if not isinstance(client, Client):
             client = Client(client, credential=credential, namespace=namespace)
         elif credential is not None:
             raise TypeError("a store uses the credential of its client; pass it to the client")
         self.client = client
-        self.allow_pickle = allow_pickle
-        self._reader = Reader(client, allow_pickle=allow_pickle)
+        allowed = Allowed(allow or (), *PLAIN_TYPES)
+        self.allow_pickle = allowed if allow_pickle is None else allow_pickle
+        self._reader = Reader(client, allow_pickle=self.allow_pickle)
         self._queue = Queue()
         self._budget = _budget(budget)
         self._writes = writes

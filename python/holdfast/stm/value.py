@@ -16,6 +16,7 @@ import pickle
 from dataclasses import dataclass, field
 from typing import Any
 
+from holdfast._allowed import Allowed, NotAllowedError, Unpickler, first_refused
 from holdfast._wire import stm_pb2
 from holdfast.errors import HoldfastError
 
@@ -33,6 +34,23 @@ It has less than 640 digits, the lowest limit that sys.set_int_max_str_digits al
 """
 PICKLE_PROTOCOL = 5
 """Readable by every Python that this package supports (PEP 574)."""
+_PATHS = "PosixPath PurePosixPath PureWindowsPath WindowsPath"
+PLAIN_TYPES = tuple(
+    f"{module}.{name}"
+    for module, names in {
+        "builtins": "bool bytes dict float int list str tuple",  # the factories of a defaultdict
+        "collections": "defaultdict",
+        "fractions": "Fraction",
+        "ipaddress": "IPv4Address IPv4Interface IPv4Network IPv6Address IPv6Interface IPv6Network",
+        "pathlib": _PATHS,
+        "pathlib._local": _PATHS,  # Python 3.13
+        "time": "struct_time",
+        "types": "SimpleNamespace",
+        "zoneinfo": "ZoneInfo",
+    }.items()
+    for name in names.split()
+)
+"""The value types that a store takes by default, besides those that every ``Allowed`` has."""
 
 
 class Codec(enum.Enum):
@@ -63,8 +81,12 @@ class Content:
         return f"<{self.codec.name.lower()}, {len(self.data)} bytes>"
 
     @staticmethod
-    def of(value: object, *, allow_pickle: bool = True) -> Content:
+    def of(value: object, *, allow_pickle: bool | Allowed = True) -> Content:
         """Encodes a value with the first codec that represents it exactly: bytes, JSON, pickle.
+
+        Args:
+            value: the value.
+            allow_pickle: as for :meth:`decode`.
 
         Raises:
             CodecError: the value needs a pickle, and that failed or is not allowed.
@@ -80,16 +102,20 @@ class Content:
                 f"{value!r:.100}"
             )
         try:
-            return Content(Codec.PICKLE, pickle.dumps(value, PICKLE_PROTOCOL))
+            data = pickle.dumps(value, PICKLE_PROTOCOL)
         except Exception as error:  # whatever the value's own methods raise
             raise CodecError(f"a {type(value).__name__} cannot be pickled: {error}") from error
+        if isinstance(allow_pickle, Allowed) and (name := first_refused(data, allow_pickle)):
+            raise _not_allowed(name)
+        return Content(Codec.PICKLE, data)
 
-    def decode(self, *, allow_pickle: bool = False) -> Any:
+    def decode(self, *, allow_pickle: bool | Allowed = False) -> Any:
         """Decodes the value. Returns a new object each time.
 
         Args:
-            allow_pickle: whether to load pickles. Loading a pickle can run any code: allow it only
-                if you trust all programs that write the variable.
+            allow_pickle: which pickles to load: none, all, or those of a store, if this is its
+                ``allow_pickle``. Loading a pickle can run any code: allow all only if you trust all
+                programs that write the variable.
 
         Raises:
             CodecError: the value is a pickle and that is not allowed, or the bytes are invalid.
@@ -100,7 +126,10 @@ class Content:
             if self.codec is Codec.JSON:
                 return json.loads(self.data)
             if allow_pickle:
-                return pickle.loads(self.data)
+                allowed = allow_pickle if isinstance(allow_pickle, Allowed) else None
+                return Unpickler(self.data, allowed).load()
+        except NotAllowedError as error:
+            raise _not_allowed(error.name) from None
         except Exception as error:  # unpickling can raise anything
             raise CodecError(
                 f"the value cannot be decoded as {self.codec.name}: {error}"
@@ -122,8 +151,8 @@ class Variable:
     """The revision that last wrote it; 0 if it does not exist."""
     content: Content | None
     """Its value; None if it does not exist, or the value was not requested or left out."""
-    allow_pickle: bool = field(default=False, repr=False, compare=False)
-    """Whether :attr:`value` loads pickles."""
+    allow_pickle: bool | Allowed = field(default=False, repr=False, compare=False)
+    """Which pickles :attr:`value` loads; see :meth:`Content.decode`."""
     cluster: str = field(default="", repr=False, compare=False)
     """The cluster that it was read from; empty if unknown."""
 
@@ -156,12 +185,19 @@ class Snapshot:
 
 
 def from_wire(
-    cluster: str, found: stm_pb2.Variable, has_value: bool, allow_pickle: bool
+    cluster: str, found: stm_pb2.Variable, has_value: bool, allow_pickle: bool | Allowed
 ) -> Variable:
     """A variable from a response; ``has_value`` tells whether that includes its value."""
     content = Content(_codec(found.codec), found.value) if has_value and found.version else None
     key = decode(found.key)
     return Variable(key, found.version, found.mod_revision, content, allow_pickle, cluster)
+
+
+def _not_allowed(name: str) -> CodecError:
+    return CodecError(
+        f"the value uses {name!r}, which is not allowed; if you trust it, give the store "
+        f"allow=[{name!r}], or allow_pickle=True if you trust all writers to run code here"
+    )
 
 
 def _codec(tag: int) -> Codec:

@@ -11,7 +11,8 @@ PACKAGE = Path(holdfast.__file__).parent
 LAYERS = [
     "_call _old_name _pasted _wire errors",
     "_engine",
-    "_events changesources cluster exclusive follow instance masters removal state transfer watch",
+    "_allowed _events changesources cluster exclusive follow instance masters removal state "
+    "transfer watch",
     "_lease held_claim lease locks standby",
     "_facade",
     "__init__ _pickled_names aio client twisted",

@@ -11,7 +11,14 @@ import pickle
 
 import pytest
 
-from holdfast.persistence import FilesystemStore, Object, UnstorableObject, UntrustedObject
+from holdfast.persistence import (
+    FilesystemStore,
+    Object,
+    UnstorableObject,
+    UntrustedObject,
+    make_store,
+)
+from holdfast.persistence.errors import StoreError
 from holdfast.persistence.files.directory import Directory
 from holdfast.persistence.record import CODEC, Record
 from holdfast.persistence.trust import Allowed
@@ -64,6 +71,28 @@ def test_what_is_not_allowed_does_not_run(tmp_path, attack):
         FilesystemStore(tmp_path, allow=["tests.quick.persistence.*"]).load(attack)
     assert ran == []
     FilesystemStore(tmp_path, allow=[f"{__name__}.run", f"{classes.__name__}.*"]).load(attack)
+    assert ran == ["attack"]
+
+
+@pytest.mark.parametrize("option", ["key", "allow"])
+def test_environment_protects_unless_an_argument_overrides(
+    tmp_path, tmp_path_factory, attack, monkeypatch, option
+):
+    if option == "key":
+        file = tmp_path_factory.mktemp("secret") / "key"
+        monkeypatch.setenv("HOLDFAST_PICKLE_KEY_FILE", str(file))
+        with pytest.raises(StoreError, match="cannot use the signing key"):
+            make_store(tmp_path)
+        file.write_text("a key of 16 bytes\n")
+        id_ = make_store(tmp_path).save([1])
+        assert make_store(tmp_path, key=b"a key of 16 bytes").load(id_) == [1]
+    else:
+        monkeypatch.setenv("HOLDFAST_PICKLE_ALLOW", "other.*, tests.quick.persistence.*")
+        make_store(tmp_path).save(Job("allowed"))
+    with pytest.raises(UntrustedObject):
+        make_store(tmp_path).load(attack)
+    assert ran == []
+    make_store(tmp_path, **{option: None}).load(attack)
     assert ran == ["attack"]
 
 
