@@ -1,10 +1,10 @@
 #!/bin/sh
 # Records each commit of a Git branch once, oldest first, in the state object commits/CHANGESOURCE.
+# Its writes carry the fence of the claim, so the cluster refuses those of an old owner.
 # After ten failures in a row it exits, so that another master can try.
 # usage: holdfast changesource claim NAME --as MASTER --rejoin -- poll-git.sh [REPOSITORY [BRANCH]]
 set -eu
 object=commits/${HOLDFAST_CHANGESOURCE:?run this script under holdfast changesource claim}
-fence=$HOLDFAST_CLAIM_FENCE
 repository=${1:-$HOLDFAST_CHANGESOURCE} branch=${2:-HEAD} child='' tip='' failures=0
 case $branch in HEAD | refs/*) ;; *) branch=refs/heads/$branch ;; esac # Git would prefer a tag of that name.
 
@@ -20,7 +20,7 @@ state() {
   done
   exit 3 # The nodes may have been replaced, and only a new start learns of that.
 }
-set_last() { if state set "$object" last "\"$1\"" --fence "$fence" >/dev/null; then last=$1; fi; }
+set_last() { if state set "$object" last "\"$1\"" >/dev/null; then last=$1; fi; }
 # A signal interrupts `wait`, but not a command in the foreground.
 interruptible() { "$@" & child=$! code=0; wait "$child" || code=$?; child=''; return "$code"; }
 # Without a terminal, neither Git nor ssh can ask for a password.
@@ -41,7 +41,7 @@ while :; do
     commits=$(git rev-list --reverse --topo-order --ignore-missing "$tip" ${last:+"^$last"})
     for commit in $commits; do
       # "No" means that an earlier attempt, or an earlier owner, has recorded this commit.
-      state create "$object" "$commit" "$HOLDFAST_FENCE" --fence "$fence" >/dev/null || continue
+      state create "$object" "$commit" "$HOLDFAST_FENCE" >/dev/null || continue
       echo "recorded $commit" && set_last "$commit"
     done
     [ "$tip" = "$last" ] || set_last "$tip"

@@ -62,6 +62,8 @@ pub mod namespaces {
 
 pub use api::*;
 pub use base::{Applied, Attempt, BootTime, Cause, ClientConfig, Error, Header};
+#[doc(hidden)]
+pub use engine::grants;
 pub use engine::{Client, Credential};
 pub use lease::*;
 pub use tonic::Code;

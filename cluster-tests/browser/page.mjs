@@ -161,7 +161,7 @@ const tests = {
     await refreshed(page);
     assert.deepEqual(await place(), before);
     site.claim("busy", "git-a", "master");
-    holdfast(["changesource", "release", "--namespace", "busy", "git-d"]);
+    holdfast(["changesource", "release", "--force", "--namespace", "busy", "git-d"]);
     await until("the new order", async () => (await sources(page)).join() === "git-d,git-a,git-b,git-c");
     assert.equal((await place())[1], "git-d");
     assert.equal(await page.textContent("#spoken"), "");

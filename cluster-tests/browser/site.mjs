@@ -101,7 +101,7 @@ export async function smallSite() {
   const sources = ["https://git.example.org/app.git", "https://git.example.org/docs.git", "svn-legacy"];
   for (const source of sources) claim("default", source, "master-a");
   for (const source of sources.slice(1)) {
-    holdfast(["changesource", "release", source]);
+    holdfast(["changesource", "release", "--force", source]);
     claim("default", source, "master-b");
   }
   await lock("default", "deploy", "release 4.2");

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use holdfast_client::grants::INHERITED_FROM;
 use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members};
 use holdfast_proto::names;
 
@@ -126,6 +127,12 @@ pub(crate) async fn close(client: &Client) {
 /// Converts a client library error to a user-facing error.
 pub(crate) fn failure(error: &Error) -> Failure {
     match error {
+        // Also if the change source is gone: exit code 1 would tell the caller that another write has won.
+        Error::Refused { reason, message, fields, .. } if fields.contains_key(INHERITED_FROM) => {
+            Failure::new(Code::StaleFence, message)
+                .help("stop writing: another owner may work now. A write that needs no owner takes --no-fence")
+                .field("reason", reason)
+        }
         Error::Refused { reason, code, message, .. } => refused(reason, *code, message),
         Error::NotApplied { .. } | Error::Unavailable { .. } => out_of_reach(error),
         Error::OutcomeUnknown { cause, .. } => Failure::new(
@@ -152,7 +159,7 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
             .help("stop writing: the lock is lost. See holdfast lock list"),
         "LEASE_LOST" => lease_lost(message),
         "CHANGE_SOURCE_IN_USE" => Failure::new(Code::InUse, message)
-            .help("release it first, or wait for that: holdfast changesource release NAME"),
+            .help("release it first, or wait for that: holdfast changesource release NAME --as OWNER"),
         "IN_USE" => Failure::new(Code::InUse, message)
             .help("nothing was removed; stop that holder, or wait until its lease has ended. See holdfast help in-use"),
         "MASTER_ALIVE" => Failure::new(Code::InUse, message)

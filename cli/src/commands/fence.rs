@@ -1,29 +1,34 @@
-//! The flags with which every write of a value or a variable names its claim or its lock.
+//! The flags with which every write of a value or a variable names its claim or its lock, or declines to inherit one.
 
 use std::str::FromStr;
 
 use clap::Args;
 use holdfast_client::stm::Store;
-use holdfast_client::{Fence, LockFence, State};
+use holdfast_client::{Client, Fence, LockFence, State};
 
 use super::changesource::claim;
+use super::guarded::environment;
 use crate::cluster::Connection;
 use crate::output::{Code, Failure, Outcome};
 
 #[derive(Debug, Args)]
 pub(crate) struct FenceArgs {
-    /// Write only while this claim of a change source is valid; see HOLDFAST_CLAIM_FENCE
+    /// Write only while this claim of a change source is valid [default: the innermost claim or lock under which
+    /// this command runs]
     #[arg(long, value_name = "CHANGESOURCE:FENCE", allow_hyphen_values = true)]
     fence: Option<FenceRef>,
-    /// Write only while this lock is held; see HOLDFAST_LOCK_FENCE
+    /// Write only while this lock is held
     #[arg(long, value_name = "LOCK:FENCE", allow_hyphen_values = true, conflicts_with = "fence")]
     lock: Option<FenceRef>,
+    /// Write even if the claim or lock under which this command runs has ended
+    #[arg(long, conflicts_with_all = ["fence", "lock"])]
+    no_fence: bool,
 }
 
 impl FenceArgs {
     /// The API of object state, under the fence.
     pub(super) async fn state(&self, connection: &Connection) -> Outcome<State> {
-        let state = connection.client.state();
+        let state = self.client(connection)?.state();
         Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
             (Some(claim), _) => state.with_fence(claim),
             (None, Some(lock)) => state.with_fence(lock),
@@ -33,11 +38,19 @@ impl FenceArgs {
 
     /// The API of variables, under the fence. It retries a commit until the call timeout while the cluster is busy.
     pub(super) async fn store(&self, connection: &Connection) -> Outcome<Store> {
-        let store = connection.client.stm().with_budget(connection.client.call_timeout());
+        let store = self.client(connection)?.stm().with_budget(connection.client.call_timeout());
         Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
             (Some(claim), _) => store.with_claim(claim),
             (None, Some(lock)) => store.with_fence(lock),
             (None, None) => store,
+        })
+    }
+
+    /// The client, with the inherited grants unless a flag has chosen the fence.
+    fn client(&self, connection: &Connection) -> Outcome<Client> {
+        Ok(match self.no_fence || self.fence.is_some() || self.lock.is_some() {
+            true => connection.client.clone(),
+            false => connection.client.with_grants(environment::inherited()?),
         })
     }
 

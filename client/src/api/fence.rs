@@ -6,7 +6,8 @@ use holdfast_proto::v1 as proto;
 use tonic::Code;
 
 use super::change_sources::ChangeSources;
-use crate::base::{Error, trimmed};
+use crate::base::{Deadline, Error, trimmed};
+use crate::engine::grants::INHERITED_FROM;
 use crate::engine::{Client, Field as _, Numbered, Resource, Sort, Write};
 
 /// Proof of ownership of a change source, checked when a write is applied.
@@ -31,25 +32,48 @@ pub struct LockFence {
 #[derive(Debug, Clone)]
 pub struct AnyFence(pub(crate) proto::Fence);
 
+/// The fence that a write carries, if any.
+#[derive(Debug, Default)]
+pub(crate) struct Carried {
+    pub(crate) fence: Option<proto::Fence>,
+    /// Names the grant, if the fence is not the write's own.
+    inherited_from: Option<String>,
+}
+
 impl Client {
-    /// Sends a write that carries `fence`. If the cluster refuses the fence, the handles of its claim are lost.
+    /// Returns the fence for a write: its `own`, or else the one that the program has inherited.
+    pub(crate) async fn carry(
+        &self,
+        own: Option<proto::Fence>,
+        deadline: Deadline,
+    ) -> Result<Carried, Error> {
+        if own.is_none()
+            && let Some(grant) = self.inherited_grant(deadline).await?
+        {
+            let inherited_from = Some(grant.to_string());
+            return Ok(Carried { fence: Some(grant.wire_fence()), inherited_from });
+        }
+        Ok(Carried { fence: own, inherited_from: None })
+    }
+
+    /// Sends a write whose request has the fence of `carried`.
     pub(super) async fn write_fenced<W: Write>(
         &self,
-        fence: Option<proto::Fence>,
+        carried: &Carried,
         request: W,
     ) -> Result<W::Response, Error> {
-        self.write(request).await.inspect_err(|error| self.note_refused(fence.as_ref(), error))
+        self.write(request).await.map_err(|error| self.note_refused(carried, error))
     }
 
     /// Reads whether a fence holds. If not, returns the refusal that a write under it would get.
-    pub(crate) async fn check_fence(&self, fence: &proto::Fence) -> Result<(), Error> {
+    pub(crate) async fn check_fence(&self, carried: &Carried) -> Result<(), Error> {
+        let Some(fence) = &carried.fence else { return Ok(()) };
         let (client, proto::Fence { changesource_id: id, token, lock }) =
             (self.with_linearizable_reads(), fence);
         let refused = |reason, code, message, field: (&str, &str)| {
             let error =
                 Error::refused(reason, code, message, &[field, ("token", &token.to_string())]);
-            self.note_refused(Some(fence), &error);
-            Err(error)
+            Err(self.note_refused(carried, error))
         };
         if !lock.is_empty() {
             let found = client.locks().get(lock).await?;
@@ -76,14 +100,26 @@ impl Client {
         refused("STALE_FENCE", Code::FailedPrecondition, message, ("changesource_id", &id))
     }
 
-    /// Marks the handles of a claim as lost, if `error` refuses its fence.
-    pub(crate) fn note_refused(&self, fence: Option<&proto::Fence>, error: &Error) {
-        if let Some(fence) = fence
-            && matches!(error.reason(), Some("STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE"))
-        {
-            let source = Resource::Source(fence.changesource_id);
-            self.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
+    /// If `error` refuses the fence, marks the handles of its claim as lost, and says where an inherited one came from.
+    pub(crate) fn note_refused(&self, carried: &Carried, mut error: Error) -> Error {
+        let (Some(fence), Error::Refused { reason, message, fields, .. }) =
+            (&carried.fence, &mut error)
+        else {
+            return error;
+        };
+        match reason.as_str() {
+            "STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE" => {
+                let source = Resource::Source(fence.changesource_id);
+                self.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
+            }
+            "LOCK_LOST" => {}
+            _ => return error,
         }
+        if let Some(grant) = &carried.inherited_from {
+            *message = format!("{message}; the fence was inherited from {grant}");
+            fields.insert(INHERITED_FROM.to_owned(), grant.clone());
+        }
+        error
     }
 }
 

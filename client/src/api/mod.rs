@@ -19,6 +19,7 @@ mod watch;
 pub use backups::{Backup, BackupPart, Backups};
 pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed};
 pub use cluster::{Cluster, JoinRequest, Joined, Member, Members, NodeStatus, Role};
+pub(crate) use fence::Carried;
 pub use fence::{AnyFence, Fence, LockFence};
 pub use follow::{Batch, Follower};
 pub use instance::{Instance, InstanceError, Origin};

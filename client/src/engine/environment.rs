@@ -5,6 +5,7 @@ use std::io;
 
 use super::client::Client;
 use super::credential::Credential;
+use super::grants::{self, Grants};
 use crate::base::ClientConfig;
 
 impl Client {
@@ -17,9 +18,11 @@ impl Client {
     /// | `HOLDFAST_NAMESPACE` | the namespace of all calls | the credential's, or `default` |
     ///
     /// Under `holdfast lock` or `changesource claim`, the client also takes over the nodes that the command has learned.
+    /// A write of a value or a variable that has no fence of its own then carries the fence of the innermost claim or lock
+    /// in its cluster and namespace. A lock counts only while this process is in the session of the lock's command.
     ///
     /// # Errors
-    /// If a variable is not UTF-8, and the errors of [`Credential::read`]. The first call reports an invalid address.
+    /// If a variable is malformed, and the errors of [`Credential::read`]. The first call reports an invalid address.
     pub fn from_env() -> io::Result<Client> {
         Client::from_variables(env::var, Credential::from_env()?)
     }
@@ -50,7 +53,7 @@ impl Client {
         if !given.is_empty() && given.iter().all(|endpoint| learned.contains(endpoint)) {
             client.add_learned_endpoints(&learned);
         }
-        Ok(client)
+        Ok(client.with_grants(Grants::parse(variable(grants::VARIABLE))?))
     }
 }
 

@@ -29,15 +29,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(2).unwrap_or("127.0.0.1:3000".into());
     let listener = tokio::net::TcpListener::bind(address).await?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let shutdown = async move {
-        tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
-    };
 
     let master = client.standby("git-main", &host).spawn(poll);
     let app = Router::new().route("/health", get(health)).with_state(master.clone());
-    let served = Server(listener, app).with_graceful_shutdown(shutdown).await;
-    master.stop().await;
-    served?;
+    let shutdown = async move {
+        tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
+        master.stop().await; // hands over now, however long the last request takes
+    };
+    Server(listener, app).with_graceful_shutdown(shutdown).await?;
     Ok(())
 }
 

@@ -5,12 +5,14 @@
 //! - `copy CLASS FROM TO KEY...` copies values between two objects, through serde.
 //! - `create CLASS OBJECT KEY JSON` creates a value, and prints the one that stands. Its callback prints `ready`, and
 //!   waits for a line of input.
+//! - `write` sets a value and a variable, leaves its session, and sets them again. It prints the four results.
 
 use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use holdfast_client::stm::{Codec, Content, Key, Plan};
 use holdfast_client::{Client, Turn};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
@@ -43,8 +45,23 @@ async fn main() -> anyhow::Result<()> {
             };
             println!("{}", client.state().object(object, class).atomic_create(key, create).await?);
         }
+        ["write"] => {
+            write(&client).await?;
+            rustix::process::setsid()?;
+            write(&client).await?;
+        }
         _ => bail!("unknown arguments: {args:?}"),
     }
+    Ok(())
+}
+
+async fn write(client: &Client) -> anyhow::Result<()> {
+    // The commit comes first, so that the client does not know its cluster yet.
+    let plan = Plan::new().put(Key::new("key")?, Content::new(Codec::Bytes, Vec::new()));
+    let committed = client.stm().with_budget(client.call_timeout()).prepare(plan).commit().await;
+    println!("{}", committed.map_or_else(|error| error.to_string(), |_| "written".to_owned()));
+    let set = client.state().object("o", "cli").set("key", &1).await;
+    println!("{}", set.map_or_else(|error| error.to_string(), |_| "written".to_owned()));
     Ok(())
 }
 

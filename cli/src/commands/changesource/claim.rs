@@ -1,4 +1,4 @@
-//! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
+//! `holdfast changesource claim`, and how the owner of a change source is shown.
 //!
 //! Without a command, `claim` exits at once, so no process remains to renew a lease. The claim has a lease only if `--ttl`
 //! is given, or if its master has one. A claim without a lease lasts until it is released or moved, or until its master
@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use holdfast_client::candidate::other_claims;
 use holdfast_client::{ChangeSource, Claimant, Claimed, HeldBy, Instance, Master, OpenedLease};
 use holdfast_node::schema::owners::{self, Owner};
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ pub(super) async fn claim(
     let (name, master) = (args.operands()?.0, args.master.as_str());
     let (fence, has_lease) = match args.ttl {
         None => claim_plainly(connection, name, master).await?,
-        Some(ttl) => (claim_for(connection, name, master, ttl, output).await?, true),
+        Some(ttl) => (claim_for(connection, name, master, ttl).await?, true),
     };
     say_granted(output, "claimed", name, master, fence);
     if !has_lease && !args.quiet {
@@ -55,14 +56,13 @@ async fn claim_plainly(connection: &Connection, name: &str, master: &str) -> Out
     Ok((granted(name, master, claimed)?, has_lease))
 }
 
-/// Claims under a new lease that is never renewed. Opening it ends the master's other claims, so all that can refuse
+/// Claims under a new lease that is never renewed. Opening it ends the master's claim without a lease, so all that can refuse
 /// the claim is read first.
 async fn claim_for(
     connection: &Connection,
     name: &str,
     master: &str,
     ttl: Duration,
-    output: Output,
 ) -> Outcome<u64> {
     let (sources, masters) = (connection.client.change_sources(), connection.client.masters());
     let known = connection.call(masters.list()).await?.into_iter().find(|it| it.name == master);
@@ -70,14 +70,13 @@ async fn claim_for(
         return Err(has_lease(&HeldBy { master: id, name, lease, remaining: lease_remaining }));
     }
     let id = connection.call(sources.find_id(name)).await?;
-    let mut ended = match known {
-        Some(known) => connection.call(sources.list(None, Some(known.id))).await?,
-        None => Vec::new(),
-    };
-    let (owner, group) =
-        connection.call(sources.get(id)).await?.map_or((None, None), |it| (it.claimant, it.group));
+    let owner = connection.call(sources.get(id)).await?.and_then(|it| it.claimant);
     if let Some(owner) = owner.filter(|owner| owner.master_name != master) {
         return granted(name, master, Claimed::AlreadyClaimed(owner));
+    }
+    let others = connection.call(other_claims(&connection.client, master, id)).await?;
+    if !others.is_empty() {
+        return Err(name_owns(master, &others));
     }
     let _finishes_first = StopSignals::listen()?;
     let lease = match connection.call(masters.open_lease(master, &Instance::random(), ttl)).await? {
@@ -85,15 +84,8 @@ async fn claim_for(
         OpenedLease::HeldBy(held) => return Err(has_lease(&held)),
     };
     match connection.call(sources.claim(lease, id)).await.and_then(|it| granted(name, master, it)) {
-        Ok(fence) => {
-            ended.retain(|it| it.id != id && (group.is_none() || it.group != group));
-            if let Some(ended) = ended_text(master, &ended) {
-                output.note(&ended);
-            }
-            Ok(fence)
-        }
+        Ok(fence) => Ok(fence),
         Err(failure) => {
-            let failure = ended_text(master, &ended).into_iter().fold(failure, Failure::and_help);
             let expire = shell::command("master expire", &[master], &[]);
             Err(match masters.close_lease(lease).await {
                 Ok(_) => failure,
@@ -103,10 +95,22 @@ async fn claim_for(
     }
 }
 
-fn ended_text(master: &str, ended: &[ChangeSource]) -> Option<String> {
-    let names = Vec::from_iter(ended.iter().map(|it| it.name.as_str())).join(", ");
-    (!ended.is_empty())
-        .then(|| format!("opening a lease has ended the claims of {master} on {names}"))
+/// The error for a master whose new lease would end its claims without a lease on other change sources.
+pub(super) fn name_owns(master: &str, sources: &[String]) -> Failure {
+    let failure =
+        Failure::new(Code::InUse, format!("{master} owns {} without a lease", sources.join(", ")))
+            .cause("opening a lease ends all claims of a master")
+            .help("choose another name with --as");
+    let release = |source: &String| release_line(source, master);
+    failure.and_help(format!(
+        "or release first: {}",
+        Vec::from_iter(sources.iter().map(release)).join(" && ")
+    ))
+}
+
+/// The command line that ends a master's claim, to suggest to the user.
+pub(super) fn release_line(source: &str, owner: &str) -> String {
+    shell::command("changesource release", &[source], &[&shell::option("--as", owner)])
 }
 
 fn has_lease(held: &HeldBy) -> Failure {
@@ -164,37 +168,6 @@ pub(super) fn granted_json(did: &str, name: &str, master: &str, fence: u64) -> V
         "master": master,
         "fence": fence.to_string(),
     })
-}
-
-pub(super) async fn release(
-    connection: &Connection,
-    name: &str,
-    fence: Option<u64>,
-    output: Output,
-) -> Outcome<()> {
-    let source = find(connection, name).await?;
-    let sources = connection.client.change_sources();
-    let is_released = match fence {
-        Some(token) => connection.call(sources.release(source.id, token)).await?,
-        None => connection.call(sources.unset_master(source.id)).await.map(|()| true)?,
-    };
-    if !is_released {
-        let owner = find(connection, name).await?.claimant;
-        let now = owner.map_or("nobody owns it".to_owned(), |owner| {
-            format!("{} owns it ({})", owner.master_name, claim_text(&owner))
-        });
-        let fence = fence.unwrap_or_default();
-        return Err(Failure::new(
-            Code::NotOwner,
-            format!("{name} is not held under fence {fence}: {now}"),
-        )
-        .help("nothing was released: the master with that fence has lost the change source"));
-    }
-    output.answer(
-        "released",
-        || json!({ "schema": "holdfast.release/v1", "changesource": name, "released": true }),
-    );
-    Ok(())
 }
 
 /// Returns the change source with this name, or fails if it does not exist.

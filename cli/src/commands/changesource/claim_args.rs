@@ -41,10 +41,13 @@ pub(crate) struct ClaimArgs {
     /// How long to wait for the change source; a bare number is seconds, and 0 asks once [default: no limit]
     #[arg(short, long, help_heading = WITH_COMMAND, value_parser = parse_wait)]
     pub(super) wait: Option<Duration>,
-    /// After losing the change source or the cluster, stand by again instead of exiting. Also ends the processes that
-    /// the command leaves behind, and makes a standby ignore SIGHUP, SIGUSR1 and SIGUSR2
+    /// After losing the change source or the cluster, stand by again instead of exiting. Also makes a standby ignore
+    /// SIGHUP, SIGUSR1 and SIGUSR2
     #[arg(long, help_heading = WITH_COMMAND)]
     pub(super) rejoin: bool,
+    /// Do not fence the command's writes with this claim
+    #[arg(long, help_heading = WITH_COMMAND)]
+    pub(super) no_fence: bool,
     /// Shell line that exits with 0 while the command works; the owner runs it six times within --check-limit
     #[arg(long, help_heading = WITH_COMMAND, value_name = "LINE", value_parser = parse_check)]
     check: Option<String>,
@@ -63,8 +66,9 @@ pub(crate) struct ClaimArgs {
     /// Detach from the terminal, as the masters of a local cluster do
     #[arg(long, hide = true)]
     pub(super) own_session: bool,
-    /// Command to run while the master owns the change source; gets HOLDFAST_CHANGESOURCE, HOLDFAST_MASTER, and the
-    /// fencing token in HOLDFAST_FENCE; HOLDFAST_CLAIM_FENCE has the value for --fence
+    /// Command to run while the master owns the change source; its writes are fenced by the claim. It gets
+    /// HOLDFAST_CHANGESOURCE, HOLDFAST_MASTER, the fencing token in HOLDFAST_FENCE, and NAME:TOKEN in
+    /// HOLDFAST_CLAIM_FENCE
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -89,6 +93,9 @@ impl ClaimArgs {
         }
         if command.is_empty() && self.check.is_some() {
             return Err(usage("--check needs a command"));
+        }
+        if command.is_empty() && self.no_fence {
+            return Err(usage("--no-fence needs a command"));
         }
         let Timing { ttl, grace } = self.timing();
         limits::check_lease(ttl, grace)?;

@@ -8,10 +8,10 @@ use clap::Subcommand;
 use holdfast_client::ChangeSource;
 use serde_json::{Value, json};
 
-use super::claim::{claim_text, claimant_json, find, owner_cells};
+use super::claim::{claim_text, claimant_json, find, owner_cells, release_line};
 use super::limits;
 use crate::cluster::{Connection, ReadArgs};
-use crate::output::{Code, Failure, Outcome, Output, Table, shell};
+use crate::output::{Code, Failure, Outcome, Output, Table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupVerb {
@@ -155,7 +155,7 @@ async fn with_owner(
 fn named(source: &ChangeSource, failure: Failure) -> Failure {
     let Some(owner) = &source.claimant else { return failure };
     let what = format!("{} is owned by {} ({})", source.name, owner.master_name, claim_text(owner));
-    let release = shell::command("changesource release", &[&source.name], &[]);
+    let release = release_line(&source.name, &owner.master_name);
     let help = format!("release it first: {release}");
     Failure { what, ..failure }.help(help).field("owner", &owner.master_name)
 }
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(failure.what, "git-main is owned by master-a (fence 12, no lease)");
         assert_eq!(
             failure.help.as_deref(),
-            Some("release it first: holdfast changesource release git-main")
+            Some("release it first: holdfast changesource release git-main --as master-a")
         );
     }
 }

@@ -18,7 +18,7 @@ use clap::Args;
 use holdfast_client::{ChangeSource, Claimant, Error, Master};
 use tokio::time::{Instant, sleep};
 
-use super::claim::{claim_text, find, granted, say_granted};
+use super::claim::{claim_text, find, granted, release_line, say_granted};
 use super::move_progress::{GOES_ON, LOOK_AGAIN_AFTER, Mover, OldOwner};
 use crate::cluster::{CallArgs, Connection};
 use crate::commands::guarded::parse_wait;
@@ -209,11 +209,15 @@ fn not_waiting(source: &ChangeSource, queue: &[Master], master: &str) -> Failure
         Some(candidate) => failure
             .cause(format!("these masters wait for it: {}", waiting.join(", ")))
             .help(shell::command("changesource move", &[name, candidate], &[])),
-        None => failure.cause("no live master waits for it").help(format!(
-            "start {master}. To claim by hand, without a lease: {} && {}",
-            shell::command("changesource release", &[name], &[]),
-            shell::command("changesource claim", &[name], &[&shell::option("--as", master)]),
-        )),
+        None => {
+            let release =
+                source.claimant.as_ref().map(|it| release_line(name, &it.master_name) + " && ");
+            failure.cause("no live master waits for it").help(format!(
+                "start {master}. To claim by hand, without a lease: {}{}",
+                release.unwrap_or_default(),
+                shell::command("changesource claim", &[name], &[&shell::option("--as", master)]),
+            ))
+        }
     }
 }
 

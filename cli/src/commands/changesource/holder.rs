@@ -7,13 +7,14 @@
 use std::ffi::OsString;
 
 use holdfast_client::candidate::{Candidate, Missed, Obstacle, Owned, Patience};
-use holdfast_client::{Cause, Claimant, Client, Error, Fence, LeaseHolder, MoveListener};
+use holdfast_client::grants::{Grants, Kind};
+use holdfast_client::{BootTime, Cause, Claimant, Client, Error, Fence, MoveListener};
 use tokio::time::timeout;
 
-use super::claim::{claim_text, name_taken, owned};
+use super::claim::{claim_text, name_owns, name_taken, owned};
 use super::claim_args::ClaimArgs;
 use crate::cluster::{CallArgs, Connection};
-use crate::commands::guarded::{self, Grant, Job, Signals, Timing, Wait, program};
+use crate::commands::guarded::{self, Grant, Job, Signals, Timing, Wait, environment, program};
 use crate::output::{Code, Exit, Outcome, Output, shell};
 
 struct Holder<'a> {
@@ -21,6 +22,8 @@ struct Holder<'a> {
     args: &'a ClaimArgs,
     source: &'a str,
     command: &'a [OsString],
+    /// The grants under which this process runs.
+    outer: Grants,
     output: Output,
     /// The latest wait for the change source.
     wait: Wait,
@@ -57,6 +60,7 @@ pub(super) async fn run(
         args,
         source,
         command,
+        outer: environment::inherited()?,
         output,
         wait: Wait::begin(args.wait),
         is_patient: args.rejoin,
@@ -113,7 +117,7 @@ impl Holder<'_> {
     }
 
     async fn run_command(&self, owned: Owned, signals: &mut Signals) -> Outcome<Exit> {
-        let (source, fence) = (self.source, owned.claim.fence().token);
+        let (source, Fence { change_source, token: fence }) = (self.source, owned.claim.fence());
         self.note(&format!("owns {source} (fence {fence})"));
         let mut env = vec![
             ("HOLDFAST_CHANGESOURCE", Some(source.into())),
@@ -122,8 +126,12 @@ impl Holder<'_> {
             ("HOLDFAST_CLAIM_FENCE", Some(format!("{source}:{fence}").into())),
         ];
         env.extend(program::path_with_holdfast().map(|path| ("PATH", Some(path))));
+        env.extend(environment::of_cluster(self.connection, self.args.rules()).await);
+        if !self.args.no_fence {
+            let kind = Kind::Claim { source: change_source };
+            env.push(environment::with_grant(&self.outer, self.connection, kind, source, fence));
+        }
         let job = Job {
-            connection: self.connection,
             subject: format!("change source {source}"),
             command: self.command,
             env,
@@ -154,6 +162,7 @@ impl Holder<'_> {
                     "one name serves one process: stop the other, or choose another name with --as",
                 )
             }
+            Missed::NameOwns(sources) => name_owns(&self.args.master, &sources),
             Missed::Failed(error) => self.connection.explain(&error).await,
         })
     }
@@ -181,11 +190,6 @@ impl Patience for Holder<'_> {
     async fn begin(&mut self, source: i64, is_first: bool) -> Result<(), Error> {
         (self.is_patient, self.outage) = (true, None);
         let client = &self.connection.client;
-        let master = client.masters().find_id(&self.args.master).await?;
-        if client.masters().get(master).await?.is_some_and(|it| it.lease.is_none() && it.claims > 0)
-        {
-            self.note("opens a lease, which ends the claims that it had without one");
-        }
         if is_first
             && let Some(group) = client.change_sources().get(source).await?.and_then(|it| it.group)
         {
@@ -221,8 +225,8 @@ impl Patience for Holder<'_> {
 }
 
 impl Grant for Claim {
-    fn lease(&self) -> &LeaseHolder {
-        &self.owned.lease
+    fn lost_at(&self) -> BootTime {
+        self.owned.lease.lost_at()
     }
 
     fn is_live(&self) -> bool {

@@ -8,6 +8,7 @@ mod holder;
 mod limits;
 mod list;
 mod move_progress;
+mod release;
 pub(super) mod waiters;
 
 use clap::{Args, Subcommand};
@@ -15,7 +16,7 @@ use clap::{Args, Subcommand};
 use super::remove;
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
-use claim::{claim, claim_text, release, source_json};
+use claim::{claim, claim_text, source_json};
 use claim_args::ClaimArgs;
 use group::GroupVerb;
 use list::Filter;
@@ -57,14 +58,8 @@ pub(crate) enum ChangesourceVerb {
     },
     /// Claim a change source, or exit 1 if it is owned; with a command, wait for it and run the command as its owner
     Claim(ClaimArgs),
-    /// Release a change source
-    Release {
-        /// The change source
-        name: String,
-        /// Release only if the current claim has this fencing token; exit 1 otherwise
-        #[arg(long, value_name = "N")]
-        fence: Option<u64>,
-    },
+    /// Release a change source; a claim under a live lease needs --as, --fence or --force
+    Release(release::ReleaseArgs),
     /// Move a change source to a master that waits for it; otherwise exit 1
     Move(hand_over::MoveArgs),
     /// Remove a change source; exit 1 if a live lease owns or awaits it
@@ -96,9 +91,7 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
         }
         ChangesourceVerb::Owns { name, master } => owns(&connection, name, master, output).await,
         ChangesourceVerb::Claim(args) => claim(&connection, args, output).await,
-        ChangesourceVerb::Release { name, fence } => {
-            release(&connection, name, *fence, output).await
-        }
+        ChangesourceVerb::Release(args) => release::run(&connection, args, output).await,
         ChangesourceVerb::Move(verb) => hand_over::run(&connection, &args.call, verb, output).await,
         ChangesourceVerb::Remove { name } => remove(&connection, name, output).await,
         ChangesourceVerb::Group { verb } => group::run(&connection, verb, output).await,

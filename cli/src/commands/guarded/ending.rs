@@ -25,9 +25,14 @@ pub(super) const STOPPING: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUI
 /// The kind of holder, which decides how signals and leftovers are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Rules {
+    /// A lock, which stays held for the leftovers in the command's session.
     Lock,
+    /// A lock with `--close`, whose leftovers run on without it.
+    Close,
+    /// The right to create a value.
+    Create,
     Claim,
-    /// A claim with `--rejoin`, which leaves no process behind.
+    /// A claim with `--rejoin`, whose standby ignores the signals for a reload.
     Rejoin,
 }
 
@@ -71,10 +76,19 @@ pub(super) struct Ending {
     pub(super) exit: Option<(u8, Duration)>,
     /// Whether the grant has come close to its expiry. A late renewal does not undo that.
     pub(super) is_lost: bool,
+    /// Whether the guard has found leftovers for which the lock stays held.
+    pub(super) is_awaiting_leftovers: bool,
 }
 
 pub(super) fn now() -> Duration {
     BootTime::now().since_boot()
+}
+
+impl Rules {
+    /// Whether the command is a master's daemon, which leaves no process behind. Otherwise it is a job.
+    pub(super) fn is_master(self) -> bool {
+        matches!(self, Rules::Claim | Rules::Rejoin)
+    }
 }
 
 impl Phase {
@@ -90,16 +104,31 @@ impl Phase {
 
 impl Ending {
     pub(super) fn new(rules: Rules, notice: Duration, until: Duration) -> Ending {
-        Ending { rules, notice, until, stop: Stop::Unasked, exit: None, is_lost: false }
+        Ending {
+            rules,
+            notice,
+            until,
+            stop: Stop::Unasked,
+            exit: None,
+            is_lost: false,
+            is_awaiting_leftovers: false,
+        }
     }
 
     pub(super) fn note_signal(&mut self, signal: Signal) {
-        self.stop = self.stop.max(match signal {
+        let stop = match signal {
             Signal::HUP => Stop::HungUp,
-            Signal::QUIT if self.rules != Rules::Lock => Stop::Quit,
+            Signal::QUIT if self.rules.is_master() => Stop::Quit,
             _ if STOPPING.contains(&signal) => Stop::Told,
-            _ => Stop::Unasked,
-        });
+            _ => return,
+        };
+        if self.is_awaiting_leftovers
+            && let Some((code, _)) = &mut self.exit
+        {
+            // The work is cut short, although the command has succeeded.
+            *code = children::exit_code(signal.as_raw());
+        }
+        self.stop = self.stop.max(stop);
     }
 
     /// Orders a stop that ends with a kill at `at`. At first only the command gets SIGTERM, so that it can stop its
@@ -116,8 +145,14 @@ impl Ending {
         self.is_lost || self.stop >= Stop::Quit
     }
 
-    /// After the command's end, [`Phase::Run`] means that its leftovers stay.
+    /// After the command's end, [`Phase::Run`] means that its leftovers may run on.
     pub(super) fn phase(&mut self, now: Duration) -> Phase {
+        if self.kill_at().is_none()
+            && let Some((_, ended_at)) = &mut self.exit
+        {
+            // The notice of leftovers begins only when they have to end.
+            *ended_at = now;
+        }
         let of_grant = Phase::at(now, self.until, self.notice);
         self.is_lost |= of_grant != Phase::Run;
         of_grant.max(match (self.kill_at(), self.stop) {
@@ -141,13 +176,13 @@ impl Ending {
         let (code, ended_at) = self.exit?;
         let has_quit = [0, children::exit_code(Signal::QUIT.as_raw())].contains(&code);
         let allowed = match self.stop {
-            Stop::Told if self.rules != Rules::Lock => self.notice.max(STOPPING_MAX),
+            Stop::Told if self.rules.is_master() => self.notice.max(STOPPING_MAX),
             Stop::Quit if has_quit => self.notice.max(STOPPING_MAX),
             Stop::Told | Stop::HungUp | Stop::Ordered { .. } => self.notice,
             Stop::Unasked | Stop::Quit if self.is_lost || code > children::exit_code(0) => {
                 self.notice
             }
-            Stop::Unasked if self.rules != Rules::Rejoin => return None,
+            Stop::Unasked if !self.rules.is_master() => return None,
             Stop::Unasked | Stop::Quit => self.notice.min(FORKED_MAX),
         };
         Some(ended_at + allowed)
@@ -185,7 +220,7 @@ mod tests {
     fn leftovers_get_their_time_only_after_a_signal_to_stop() {
         for (rules, signals, code, expected) in [
             (Rules::Lock, &[][..], Some(1), None),
-            (Rules::Claim, &[], Some(1), None),
+            (Rules::Claim, &[], Some(1), Some((0, 2))),
             (Rules::Rejoin, &[], Some(0), Some((0, 2))),
             (Rules::Lock, &[Signal::TERM], Some(143), Some((0, 3))),
             (Rules::Claim, &[Signal::TERM], Some(143), Some((0, 90))),
@@ -200,6 +235,19 @@ mod tests {
         ] {
             assert_eq!(times(ending(rules, signals, code)), expected, "{rules:?} {signals:?}");
         }
+    }
+
+    #[test]
+    fn awaited_leftovers_get_a_whole_notice_however_late_they_are_stopped() {
+        let awaiting =
+            || Ending { is_awaiting_leftovers: true, ..ending(Rules::Lock, &[], Some(0)) };
+        assert_eq!(times(Ending { until: seconds(100), ..awaiting() }), Some((97, 100)));
+
+        let mut ending = awaiting();
+        assert_eq!(ending.phase(seconds(100)), Phase::Run);
+        ending.note_signal(Signal::TERM);
+        assert_eq!([102, 103].map(|at| ending.phase(seconds(at))), [Phase::Terminate, Phase::Kill]);
+        assert_eq!(ending.exit.map(|(code, _)| code), Some(143));
     }
 
     // guarantee: commands-run-only-as-owners

@@ -37,6 +37,8 @@ use crate::words::parse_duration;
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
+/// How long a lock waits for leftovers before it says so. A daemon leaves the session sooner.
+const QUIET_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct GuardArgs {
@@ -77,6 +79,14 @@ struct Watched<'a> {
     is_terminated: bool,
     /// The processes that existed when the holder first ordered a stop.
     old: Option<BTreeSet<i32>>,
+    awaited: Option<Awaited>,
+}
+
+/// A leftover for which the lock stays held.
+struct Awaited {
+    pid: i32,
+    /// When to tell the holder of the wait; `None` once it has been told.
+    tell_at: Option<Duration>,
 }
 
 /// Runs the command, and tells the holder how it ended.
@@ -105,7 +115,7 @@ async fn watch(args: &GuardArgs, holder: &mut Socket, stdin: OwnedFd) -> io::Res
         .process_group(args.group)
         .spawn()?;
     let command = Pid::from_child(&command);
-    Watched { command, descendants, ending, holder, is_terminated: false, old: None }
+    Watched { command, descendants, ending, holder, is_terminated: false, old: None, awaited: None }
         .follow(args.rules)
         .await
 }
@@ -124,17 +134,20 @@ impl Watched<'_> {
             summary.has_forked |= has_ended && has_children;
             match phase {
                 _ if !has_children => break,
-                Phase::Run if has_ended => break,
+                Phase::Run if has_ended => {
+                    if rules != Rules::Lock || !self.await_leftover()? {
+                        break;
+                    }
+                }
                 Phase::TerminateOld | Phase::Terminate if phase > warned => {
                     self.terminate(std::mem::replace(&mut warned, phase), phase)?;
-                    summary.has_terminated = true;
                 }
                 Phase::Run | Phase::TerminateOld | Phase::Terminate => {}
                 Phase::Kill => {
                     let survivors = self.kill(rules).await?;
                     let is_first_try = !std::mem::replace(&mut summary.has_killed, true);
                     // A lock stays held for a job that cannot be killed. A daemon would never end.
-                    if survivors == Survivors::None || self.ending.is_lost || rules != Rules::Lock {
+                    if survivors == Survivors::None || self.ending.is_lost || rules.is_master() {
                         summary.survivors = survivors;
                         break;
                     } else if is_first_try && let Survivors::Forbidden(pids) = survivors {
@@ -152,6 +165,20 @@ impl Watched<'_> {
         let code = self.ending.exit.map_or(killed, |(code, _)| code);
         summary.has_forked &= !self.ending.is_asked() && code <= children::exit_code(0);
         Ok(Summary { code: (!self.ending.is_lost).then_some(code), ..summary })
+    }
+
+    /// Looks for a leftover in the command's session, and returns whether there is one.
+    fn await_leftover(&mut self) -> io::Result<bool> {
+        // A search reads all of /proc, so it is repeated only when the last find has ended or left.
+        let known = self.awaited.as_ref().map(|it| it.pid);
+        let Some(pid) = self.descendants.find_in_session(known)? else { return Ok(false) };
+        self.ending.is_awaiting_leftovers = true;
+        let awaited = self.awaited.get_or_insert(Awaited { pid, tell_at: Some(now() + QUIET_MAX) });
+        awaited.pid = pid;
+        if awaited.tell_at.take_if(|at| now() >= *at).is_some() {
+            self.holder.tell(&Report::Awaits { pid, name: processes::name(pid) });
+        }
+        Ok(true)
     }
 
     fn hear(&mut self, news: &News) -> io::Result<()> {

@@ -2,12 +2,13 @@
 //! grant afterwards.
 
 use std::ffi::OsString;
-use std::io;
+use std::fs::File;
+use std::io::{self, PipeWriter};
 use std::os::fd::AsFd as _;
 use std::pin::pin;
 use std::time::Duration;
 
-use holdfast_client::{Error, LeaseHolder, MoveListener};
+use holdfast_client::{BootTime, Error, MoveListener};
 use tokio::time::{sleep, timeout};
 
 use super::check::Check;
@@ -18,7 +19,6 @@ use super::news::{News, Report, Summary};
 use super::processes::{self, Descendants, STUCK_AFTER, Survivors};
 use super::signals::{Caught, Signals};
 use super::wait::LEAVE_MAX;
-use crate::cluster::{Connection, credential};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::words::human;
 
@@ -35,9 +35,10 @@ const CHECK_NOTICE: Duration = Duration::from_secs(10);
 /// The command is killed a fifth of a move's wait before its end, but at most this long. That leaves time to release.
 const MOVE_MARGIN_MAX: Duration = Duration::from_millis(500);
 
-/// Something that this process holds under a lease.
+/// Something that this process holds for as long as it renews it.
 pub(crate) trait Grant {
-    fn lease(&self) -> &LeaseHolder;
+    /// When the grant is lost, unless the cluster confirms another renewal.
+    fn lost_at(&self) -> BootTime;
 
     /// Whether the grant is still held, as far as this process knows.
     fn is_live(&self) -> bool;
@@ -64,11 +65,10 @@ pub(crate) struct Timing {
 
 /// A command that is about to run under a grant.
 pub(crate) struct Job<'a> {
-    pub(crate) connection: &'a Connection,
     /// What messages call the grant, such as `lock backup`.
     pub(crate) subject: String,
     pub(crate) command: &'a [OsString],
-    /// The environment variables that describe the grant.
+    /// The environment variables that describe the grant and its cluster.
     pub(crate) env: Vec<Variable>,
     pub(crate) rules: Rules,
     pub(crate) check: Option<Check>,
@@ -95,9 +95,7 @@ impl Timing {
     pub(crate) async fn can_start(self, held: &impl Grant) -> bool {
         // After an outage, the grant may come while the lease's renewal is still overdue.
         while held.is_live() {
-            if Phase::at(now(), held.lease().lost_at().since_boot(), self.notice() * 2)
-                == Phase::Run
-            {
+            if Phase::at(now(), held.lost_at().since_boot(), self.notice() * 2) == Phase::Run {
                 return true;
             }
             sleep(TICK).await;
@@ -114,19 +112,29 @@ impl Job<'_> {
     /// Runs the command, releases the grant, and returns the command's exit code. Fails with [`Code::LeaseLost`] if
     /// the grant was lost or moved, and with [`Code::CheckFailed`]; the command has then ended too.
     pub(crate) async fn run(&self, held: impl Grant, signals: &mut Signals) -> Outcome<Exit> {
-        let (subject, mut stop) = (&self.subject, Stop::default());
-        let group = processes::group_for_command();
-        let descendants = match Descendants::adopt(group) {
-            Ok(descendants) => descendants,
+        match Descendants::adopt(processes::group_for_command()) {
+            Ok(descendants) => self.run_among(&descendants, held, None, signals).await,
             Err(error) => {
                 self.release(held).await;
-                return Err(processes::failure(error));
+                Err(processes::failure(error))
             }
-        };
-        let mut ended = self.follow_guard(&held, group, signals, &mut stop).await;
+        }
+    }
+
+    /// Like [`Job::run`]. With a `pipe`, the command has that as its standard output, and has no input.
+    pub(super) async fn run_among(
+        &self,
+        descendants: &Descendants,
+        held: impl Grant,
+        pipe: Option<PipeWriter>,
+        signals: &mut Signals,
+    ) -> Outcome<Exit> {
+        let (subject, mut stop) = (&self.subject, Stop::default());
+        let mut ended =
+            self.follow_guard(&held, descendants.callers_group, pipe, signals, &mut stop).await;
         let survivors = match &ended {
             Ok(summary) => Ok(summary.survivors.clone()),
-            Err(_) => self.kill_unguarded(&descendants, &held).await,
+            Err(_) => self.kill_unguarded(descendants, &held).await,
         };
         if matches!(survivors, Ok(Survivors::None)) {
             if let Ok(summary) = &ended {
@@ -137,7 +145,7 @@ impl Job<'_> {
             }
         } else {
             held.abandon();
-            self.outwait(survivors?, &descendants, signals).await?;
+            self.outwait(survivors?, descendants, signals).await?;
         }
         match (ended?.code, stop.reason.filter(|_| !signals.is_told_to_stop())) {
             (_, Some(reason)) => Err(reason),
@@ -168,7 +176,7 @@ impl Job<'_> {
     ) -> Outcome<Survivors> {
         loop {
             let survivors = descendants.kill(self.rules).await.map_err(processes::failure)?;
-            if survivors == Survivors::None || self.rules != Rules::Lock || !held.is_live() {
+            if survivors == Survivors::None || self.rules.is_master() || !held.is_live() {
                 return Ok(survivors);
             }
         }
@@ -203,17 +211,15 @@ impl Job<'_> {
         &self,
         held: &impl Grant,
         group: i32,
+        pipe: Option<PipeWriter>,
         signals: &mut Signals,
         stop: &mut Stop,
     ) -> Outcome<Summary> {
-        // This may wait briefly, so it comes before the deadline is read.
-        let env = self.environment().await;
         let (mut until, notice) = (self.held_until(held), self.timing.notice());
         let args =
             GuardArgs { rules: self.rules, until, notice, group, command: self.command.to_vec() };
-        let mut guard = Guard::start(Guard::command(&args, &env), io::stdin().as_fd())
-            .map_err(processes::failure)?;
-        let mut overdue = pin!(async { Some(self.check.as_ref()?.until_overdue(&env).await) });
+        let mut guard = self.start_guard(&args, pipe).map_err(processes::failure)?;
+        let mut overdue = pin!(async { Some(self.check.as_ref()?.until_overdue(&self.env).await) });
         let (mut is_checking, mut is_ending) = (self.check.is_some(), false);
         let summary = loop {
             tokio::select! {
@@ -226,6 +232,7 @@ impl Job<'_> {
                     Some(Report::Forbidden(pid)) => self.output.note(&format!(
                         "cannot signal pid {pid} of the command, which runs as another user"
                     )),
+                    Some(Report::Awaits { pid, name }) => self.note_leftover(pid, &name),
                     Some(Report::Ended(summary)) => break Some(summary),
                     None => break None,
                 },
@@ -261,14 +268,35 @@ impl Job<'_> {
         Ok(Summary { code: summary.code.filter(|_| held.is_live()), ..summary })
     }
 
+    fn start_guard(&self, args: &GuardArgs, pipe: Option<PipeWriter>) -> io::Result<Guard> {
+        let mut command = Guard::command(args, &self.env);
+        let Some(pipe) = pipe else { return Guard::start(command, io::stdin().as_fd()) };
+        command.stdout(pipe);
+        Guard::start(command, File::open("/dev/null")?.as_fd())
+    }
+
+    fn note_leftover(&self, pid: i32, name: &str) {
+        if !self.is_quiet {
+            self.output.note(&format!(
+                "{} stays held until the command's background processes have ended, such as pid {pid} ({name}); \
+                 --close releases it when the command exits",
+                self.subject
+            ));
+        }
+    }
+
     /// Returns the time, measured since boot, by which the command must have ended. The result is valid even if this
     /// process dies before its next check.
     fn held_until(&self, held: &impl Grant) -> Duration {
-        let (now, lost_at) = (now(), held.lease().lost_at().since_boot());
+        let (now, lost_at) = (now(), held.lost_at().since_boot());
         if !held.is_live() {
             // At most one notice, so that the guard sends SIGTERM at once, and no earlier deadline is extended.
             let notice = self.timing.notice().min(TAKEN_NOTICE_MAX);
-            return if self.rules == Rules::Lock { now } else { now + notice };
+            return if matches!(self.rules, Rules::Lock | Rules::Close) {
+                now
+            } else {
+                now + notice
+            };
         }
         // A lease that is tied to its connection ends one grace period after this process dies. An untied lease lasts
         // its full ttl, but may become tied at any moment. So always use the earlier of the two end times.
@@ -276,32 +304,12 @@ impl Job<'_> {
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
 
-    /// The grant's fence is valid only in this cluster and namespace, so the command gets both.
-    async fn environment(&self) -> Vec<Variable> {
-        let client = &self.connection.client;
-        let learned = client.confirmed_endpoints().await;
-        let endpoints =
-            if self.rules == Rules::Lock { &self.connection.endpoints } else { &learned };
-        let credential = credential::chosen().map_or("".as_ref(), |it| it.path());
-        let of_cluster = [
-            ("HOLDFAST_ENDPOINTS", Some(endpoints.join(",").into())),
-            ("HOLDFAST_LEARNED_ENDPOINTS", Some(learned.join(",").into())),
-            ("HOLDFAST_CREDENTIAL", Some(credential.into())),
-            ("HOLDFAST_NAMESPACE", Some(client.namespace().into())),
-        ];
-        [&self.env[..], &of_cluster].concat()
-    }
-
     /// Says what the exit code does not: that processes were left behind, or killed for a move.
     async fn report(&self, summary: &Summary, held: &impl Grant) {
-        if summary.has_forked && self.rules != Rules::Lock {
-            let fate = match summary.has_terminated || summary.has_killed {
-                true => "which were ended",
-                false => "which run on without the change source",
-            };
-            self.output.note(&format!(
-                "warning: the command left processes behind, {fate}; if it is a daemon, run it in the foreground"
-            ));
+        if summary.has_forked && self.rules.is_master() {
+            self.output.note(
+                "warning: the command left processes behind, which were ended; if it is a daemon, run it in the foreground",
+            );
         }
         if let Some(moves) = held.moves().filter(|it| summary.has_killed && it.deadline().is_some())
         {

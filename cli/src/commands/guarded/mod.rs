@@ -1,9 +1,11 @@
-//! Runs a user's command only while this process holds a *grant*: a lock, or the claim of a change source.
+//! Runs a user's command only while this process holds a *grant*: a lock, the claim of a change source, or the
+//! right to create a value.
 //!
 //! Three processes take part. The *holder* is the `holdfast` that the user started. It waits for the grant (`wait.rs`),
 //! renews the lease, and tells the guard until when the lease lasts (`job.rs`). The *guard* starts the command and ends
 //! it before that time (`guard.rs`), so it needs neither the network nor a living holder.
 //! `ending.rs` has the guard's rules, `handle.rs` and `news.rs` connect the two processes, and `check.rs` runs `--check`.
+//! `environment.rs` passes the grant on to the command, and `creation.rs` collects a command's output as a value.
 //!
 //! Invariants:
 //! - The holder releases the grant only after the command has ended, even if the guard was killed.
@@ -11,7 +13,9 @@
 //! - The holder never blocks on standard error, and needs no new thread while the command runs.
 
 mod check;
+pub(super) mod creation;
 mod ending;
+pub(super) mod environment;
 pub(crate) mod guard;
 mod handle;
 mod job;

@@ -38,6 +38,8 @@ pub(super) enum News {
 pub(super) enum Report {
     /// The guard may not signal this process, and waits for it.
     Forbidden(i32),
+    /// The command has ended, and the lock stays held for this process of its session.
+    Awaits { pid: i32, name: String },
     /// The guard's last message.
     Ended(Summary),
 }
@@ -47,8 +49,6 @@ pub(super) enum Report {
 pub(super) struct Summary {
     /// The exit code; `None` if the grant was about to expire.
     pub(super) code: Option<u8>,
-    /// Whether the guard has sent SIGTERM to all of the command's processes.
-    pub(super) has_terminated: bool,
     pub(super) has_killed: bool,
     /// Whether the command exited by itself, and left processes behind.
     pub(super) has_forked: bool,

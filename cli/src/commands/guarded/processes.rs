@@ -13,7 +13,7 @@ use std::{fs, io, iter};
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getpgid, getpid, kill_process, kill_process_group, set_child_subreaper,
+    Pid, Signal, getpgid, getpid, getsid, kill_process, kill_process_group, set_child_subreaper,
     test_kill_process,
 };
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ const SURVIVORS_MAX: usize = 8;
 /// The command's processes: all new descendants of this process.
 pub(super) struct Descendants {
     me: i32,
-    callers_group: i32,
+    pub(super) callers_group: i32,
     /// The pid and start time of each process that existed before the command.
     strangers: BTreeMap<i32, Option<u64>>,
     /// A process group that contains only processes older than the command. This process may later adopt their orphaned
@@ -66,6 +66,8 @@ struct Process {
     pid: i32,
     parent: i32,
     group: i32,
+    session: i32,
+    is_zombie: bool,
     /// `None` if /proc hides the process.
     start: Option<u64>,
 }
@@ -88,9 +90,9 @@ impl Descendants {
         Ok(this)
     }
 
-    /// Kills all of the command's processes, and waits until they are gone. Only a lock waits for stuck ones.
+    /// Kills all of the command's processes, and waits until they are gone. Only a job waits for stuck ones.
     pub(super) async fn kill(&self, rules: Rules) -> io::Result<Survivors> {
-        self.kill_within(if rules == Rules::Lock { Duration::MAX } else { STUCK_AFTER }).await
+        self.kill_within(if rules.is_master() { STUCK_AFTER } else { Duration::MAX }).await
     }
 
     pub(super) async fn kill_within(&self, limit: Duration) -> io::Result<Survivors> {
@@ -121,6 +123,19 @@ impl Descendants {
 
     pub(super) fn pids(&self) -> io::Result<BTreeSet<i32>> {
         Ok(self.search()?.0.iter().map(|it| it.pid).collect())
+    }
+
+    /// Returns one of the command's processes that is still in this process's session, and `likely` if that is one.
+    pub(super) fn find_in_session(&self, likely: Option<i32>) -> io::Result<Option<i32>> {
+        let session = Process::read(self.me).map(|me| me.session);
+        // A daemon may never reap its zombie. Our own zombie counts, because the search may have missed its last fork.
+        let is_inside =
+            |it: &Process| Some(it.session) == session && (!it.is_zombie || it.parent == self.me);
+        let likely = likely.filter(|pid| self.contains(*pid)).and_then(Process::read);
+        Ok(match likely.filter(is_inside) {
+            Some(process) => Some(process.pid),
+            None => self.search()?.0.into_iter().find(is_inside).map(|it| it.pid),
+        })
     }
 
     /// Sends the signal once to each of the command's processes that is due for it, and returns them.
@@ -211,7 +226,8 @@ impl Process {
         let hidden = |text: &str| {
             let pid = text.parse().ok().filter(|pid| Stat::read(pid).is_none())?;
             let group = getpgid(Some(Pid::from_raw(pid)?)).ok()?.as_raw_pid();
-            Some(Process { pid, parent, group, start: None })
+            let session = getsid(Pid::from_raw(pid)).ok()?.as_raw_pid();
+            Some(Process { pid, parent, group, session, is_zombie: false, start: None })
         };
         listed.split_ascii_whitespace().filter_map(hidden).collect()
     }
@@ -224,13 +240,21 @@ impl Process {
         if stat.field(38) == Some(-1) {
             return None;
         }
-        Some(Process { pid, parent: stat.field(4)?, group: stat.field(5)?, start: stat.field(22) })
+        let (parent, group, session) = (stat.field(4)?, stat.field(5)?, stat.field(6)?);
+        let is_zombie = stat.field(3) == Some('Z');
+        Some(Process { pid, parent, group, session, is_zombie, start: stat.field(22) })
     }
 }
 
 /// The pid that the kernel assigned last (proc_loadavg(5)).
 fn newest_pid() -> Option<i32> {
     fs::read_to_string("/proc/loadavg").ok()?.split_ascii_whitespace().nth(4)?.parse().ok()
+}
+
+/// The name of a process; empty if it has exited, or /proc hides it.
+pub(super) fn name(pid: i32) -> String {
+    let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
+    String::from_utf8_lossy(&name).trim_end().to_owned()
 }
 
 fn own_group() -> Option<i32> {

@@ -12,7 +12,7 @@ use super::ending::{Rules, STOPPING};
 use crate::output::Exit;
 use crate::system::{IgnoredSignals, children};
 
-/// The signals whose meaning is up to the command. `lock` leaves SIGWINCH alone.
+/// The signals whose meaning is up to the command. Only a master passes SIGWINCH on.
 pub(crate) const FOR_COMMAND: [Signal; 4] =
     [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::WINCH];
 /// The signals that make daemons reload or reopen their logs. Operators send them to every machine.
@@ -26,7 +26,8 @@ pub(crate) struct Signals {
     arrived: SignalsInfo<WithRawSiginfo>,
     rules: Rules,
     has_seen_ctrl_c: bool,
-    is_told_to_stop: bool,
+    /// The first signal that has surely asked this process to end.
+    stopped_by: Option<Caught>,
 }
 
 #[derive(Clone, Copy)]
@@ -49,7 +50,7 @@ impl Signals {
     pub(super) fn catch(rules: Rules) -> io::Result<Signals> {
         let ignored = IgnoredSignals::read()?;
         let all = STOPPING.into_iter().chain([Signal::HUP]).chain(FOR_COMMAND);
-        let all = all.filter(|it| *it != Signal::WINCH || rules != Rules::Lock).map(Signal::as_raw);
+        let all = all.filter(|it| *it != Signal::WINCH || rules.is_master()).map(Signal::as_raw);
         let caught = all.filter(|number| !ignored.contains(*number));
         // Handlers run in registration order. Register `arrived` before Tokio's streams, so that a signal is recorded
         // before the waiting task wakes.
@@ -60,7 +61,7 @@ impl Signals {
             arrived,
             rules,
             has_seen_ctrl_c: false,
-            is_told_to_stop: false,
+            stopped_by: None,
         })
     }
 
@@ -92,7 +93,11 @@ impl Signals {
 
     /// Whether a signal has surely asked this process to end.
     pub(crate) fn is_told_to_stop(&self) -> bool {
-        self.is_told_to_stop
+        self.stopped_by.is_some()
+    }
+
+    pub(super) fn stopped_by(&self) -> Option<Caught> {
+        self.stopped_by
     }
 
     async fn next_interruption(&mut self) -> Caught {
@@ -110,8 +115,11 @@ impl Signals {
         let signal = Signal::from_named_raw(info.si_signo)?;
         let is_typed = children::is_typed(signal, info.si_code);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
+        let caught = Caught { signal, is_typed };
         // SIGQUIT only makes some daemons print their threads.
-        self.is_told_to_stop |= [Signal::TERM, Signal::INT].contains(&signal);
-        Some(Caught { signal, is_typed })
+        if [Signal::TERM, Signal::INT].contains(&signal) {
+            self.stopped_by.get_or_insert(caught);
+        }
+        Some(caught)
     }
 }

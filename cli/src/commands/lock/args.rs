@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, value_parser};
 use holdfast_client::UNLIMITED;
 
 use crate::cluster::CallArgs;
-use crate::commands::guarded::{Timing, parse_wait};
+use crate::commands::guarded::{Rules, Timing, parse_wait};
 use crate::output::{Code, Failure, Outcome, shell};
 use crate::words::parse_duration;
 
@@ -45,6 +45,12 @@ pub(crate) struct LockArgs {
     /// How long the lock stays held if this process loses its connection; from 500ms to --ttl [default: --ttl]
     #[arg(long, value_parser = parse_duration)]
     grace: Option<Duration>,
+    /// Release the lock when the command exits, even if its background processes still run; implies --no-fence
+    #[arg(long)]
+    close: bool,
+    /// Do not fence the command's writes with this lock
+    #[arg(long)]
+    no_fence: bool,
     /// Hold the lock together with other shared holders
     #[arg(short, long, help_heading = SHARING, conflicts_with_all = ["slots", "slot_names"])]
     pub(crate) shared: bool,
@@ -83,8 +89,8 @@ pub(crate) struct LockArgs {
     /// Print no messages about waiting, a busy lock or a skipped command
     #[arg(short, long, help_heading = WAITING)]
     pub(crate) quiet: bool,
-    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK, its fencing token in HOLDFAST_FENCE, and
-    /// both in HOLDFAST_LOCK_FENCE
+    /// Command to run under the lock; its writes are fenced by the lock. It gets the lock's name in HOLDFAST_LOCK, its
+    /// fencing token in HOLDFAST_FENCE, and both in HOLDFAST_LOCK_FENCE
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(subcommand)]
@@ -105,14 +111,17 @@ pub(crate) enum LockVerb {
         #[command(flatten)]
         lock: LockName,
     },
-    /// Release a lock by force; its holder stops at its next lease renewal
+    /// Take a lock from its holder, which stops at its next lease renewal; needs --fence, --force or --withheld
     #[command(mut_arg("name", |name| name.required_unless_present("withheld")))]
     Release {
         #[command(flatten)]
         lock: LockName,
-        /// Release only the holder with this fencing token [default: all holders]
+        /// Release only the holder with this fencing token
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
+        /// Release all holders
+        #[arg(long, conflicts_with_all = ["fence", "withheld"])]
+        force: bool,
         /// Release only what a restore, recovery or move has reserved for old leases; without NAME, in the whole namespace
         #[arg(long, conflicts_with = "fence")]
         withheld: bool,
@@ -154,6 +163,15 @@ impl LockArgs {
     /// Returns how long to wait for the lock: zero with `--nonblock`, or `None` to wait without a limit.
     pub(crate) fn wait(&self) -> Option<Duration> {
         self.wait.or(self.nonblock.then_some(Duration::ZERO))
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        if self.close { Rules::Close } else { Rules::Lock }
+    }
+
+    /// Whether the command inherits the lock's fence.
+    pub(crate) fn passes_grant(&self) -> bool {
+        !self.close && !self.no_fence
     }
 
     pub(crate) fn timing(&self) -> Timing {

@@ -2,7 +2,8 @@
 
 use std::pin::pin;
 
-use holdfast_client::{Error, HeldLock, LeaseHolder, LockOptions, NamedLock, Slots};
+use holdfast_client::grants::{self, Grants, Kind};
+use holdfast_client::{BootTime, Error, HeldLock, LockOptions, NamedLock, Slots};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -11,7 +12,7 @@ use super::args::LockArgs;
 use super::once::{Period, Record, Run};
 use super::{show_line, withheld};
 use crate::cluster::Connection;
-use crate::commands::guarded::{Caught, Grant, Job, LEAVE_MAX, Rules, Signals, Timing, Wait};
+use crate::commands::guarded::{Caught, Grant, Job, LEAVE_MAX, Signals, Timing, Wait, environment};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
 /// The state of one invocation of `holdfast lock NAME -- COMMAND`.
@@ -22,6 +23,8 @@ pub(super) struct Holder<'a> {
     /// The current period, if `--once-per` was given.
     pub(super) period: Option<Period>,
     pub(super) wait: Wait,
+    /// The grants under which this process runs.
+    pub(super) outer: Grants,
     pub(super) output: Output,
 }
 
@@ -46,8 +49,8 @@ impl From<Failure> for Skip {
 }
 
 impl Grant for HeldLock {
-    fn lease(&self) -> &LeaseHolder {
-        HeldLock::lease(self)
+    fn lost_at(&self) -> BootTime {
+        self.lease().lost_at()
     }
 
     fn is_live(&self) -> bool {
@@ -69,7 +72,7 @@ impl Grant for HeldLock {
 impl Holder<'_> {
     pub(super) async fn run(&self, signals: &mut Signals) -> Outcome<Exit> {
         match self.acquire(signals).await {
-            Ok(held) => self.job(&held).run(held, signals).await,
+            Ok(held) => self.job(&held).await.run(held, signals).await,
             Err(skip) => self.report(skip).await,
         }
     }
@@ -173,10 +176,10 @@ impl Holder<'_> {
         }
     }
 
-    fn job(&self, held: &HeldLock) -> Job<'_> {
+    async fn job(&self, held: &HeldLock) -> Job<'_> {
         let grant = held.grant();
         let slot = self.args.slot_names.get(grant.slot as usize).cloned();
-        let env = vec![
+        let mut env = vec![
             ("HOLDFAST_LOCK", Some(self.name.into())),
             ("HOLDFAST_FENCE", Some(grant.token.to_string().into())),
             ("HOLDFAST_LOCK_FENCE", Some(format!("{}:{}", self.name, grant.token).into())),
@@ -184,12 +187,23 @@ impl Holder<'_> {
             // If this process runs under another `holdfast lock --once-per`, do not pass on that lock's period.
             ("HOLDFAST_PERIOD", self.period.as_ref().map(|period| period.key.clone().into())),
         ];
+        env.extend(environment::of_cluster(self.connection, self.args.rules()).await);
+        if self.args.passes_grant() {
+            // Without /proc, the guard does not start the command.
+            let kind = Kind::Lock { session: grants::own_session().unwrap_or_default() };
+            env.push(environment::with_grant(
+                &self.outer,
+                self.connection,
+                kind,
+                self.name,
+                grant.token,
+            ));
+        }
         Job {
-            connection: self.connection,
             subject: format!("lock {}", self.name),
             command: &self.args.command,
             env,
-            rules: Rules::Lock,
+            rules: self.args.rules(),
             check: None,
             timing: self.args.timing(),
             output: self.output,

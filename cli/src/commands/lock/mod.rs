@@ -12,7 +12,7 @@ use holdfast_client::LockHolder;
 use holdfast_node::schema;
 use jiff::Timestamp;
 
-use super::guarded::{self, Rules, Wait, program};
+use super::guarded::{self, Wait, environment, program};
 use crate::cluster::Connection;
 use crate::output::{Code, Exit, Failure, Outcome, Output, with_schema};
 use args::{LockVerb, operand};
@@ -34,9 +34,10 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
     let done = match &args.verb {
         None => {
             let name = args.name.as_deref().ok_or_else(|| Failure::bug("a lock without a name"))?;
-            let wait = Wait::begin(args.wait());
-            let holder = Holder { connection: &connection, args, name, period, wait, output };
-            guarded::run_holder(&connection, Rules::Lock, output, async |signals| {
+            let (wait, outer) = (Wait::begin(args.wait()), environment::inherited()?);
+            let holder =
+                Holder { connection: &connection, args, name, period, wait, outer, output };
+            guarded::run_holder(&connection, args.rules(), output, async |signals| {
                 holder.run(signals).await
             })
             .await
@@ -46,8 +47,11 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
         Some(LockVerb::Release { lock, withheld: true, .. }) => {
             withheld::release(&connection, lock.given(), output).await
         }
-        Some(LockVerb::Release { lock, fence, withheld: false }) => {
-            release(&connection, lock.name(), *fence, output).await
+        Some(LockVerb::Release { lock, fence, force, withheld: false }) => {
+            match fence.is_some() || *force {
+                true => release(&connection, lock.name(), *fence, output).await,
+                false => Err(refuse_release(&connection, lock.name()).await),
+            }
         }
     };
     connection.close().await;
@@ -98,6 +102,25 @@ async fn release(
         with_schema(schema::LOCK_RELEASE, schema::locks::released(name, released))
     });
     Ok(Exit::Done)
+}
+
+/// The error for a release that names no holder. The lock may have passed on since the caller last saw it.
+async fn refuse_release(connection: &Connection, name: &str) -> Failure {
+    match connection.call(connection.client.locks().get(name)).await {
+        Ok(Some(_)) => {
+            Failure::new(Code::LockTaken, format!("lock {name} is held; nothing was released"))
+                .help(format!(
+                    "to release one holder with --fence, see the holders: {}",
+                    show_line(name)
+                ))
+                .and_help(format!(
+                    "or take it from all of them: holdfast lock release {} --force",
+                    operand(name)
+                ))
+        }
+        Ok(None) => free(name),
+        Err(failure) => failure,
+    }
 }
 
 fn free(name: &str) -> Failure {

@@ -23,7 +23,7 @@ use crate::cluster::{CallArgs, Connection};
 use crate::output::long_list::LongList;
 use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
 use crate::words::ObjectName;
-use exclusive::ExclusiveArgs;
+use exclusive::{Exclusive, ExclusiveArgs};
 use source::Source;
 use value::{Newline, read_value, shown};
 
@@ -159,8 +159,12 @@ impl ObjectKey<'_> {
     ) -> Outcome<Exit> {
         let created = if let Some(command) = &args.exec {
             let (state, id) = self.writable().await?;
-            exclusive::create(self.connection, &state, (id, self.key), command, args, raw, newline)
-                .await?
+            let ObjectKey { connection, key, output, .. } = *self;
+            let exclusive = Exclusive { connection, key, command, args, raw, newline, output };
+            match exclusive.create(&state, id).await? {
+                Ok(created) => created,
+                Err(interrupted) => return Ok(interrupted),
+            }
         } else {
             let value = read_value(value.unwrap_or("-"), raw, newline)?;
             let (state, id) = self.writable().await?;

@@ -81,14 +81,15 @@ impl State {
         if let Edit::Append(bytes) = &edit {
             check_size(bytes)?;
         }
+        let carried = self.carry(fence).await?;
         let request = proto::EditStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
             edit: Some(edit),
-            fence: self.wire_fence(fence)?,
+            fence: carried.fence.clone(),
         };
-        self.client.write_fenced(request.fence.clone(), request).await
+        self.client.write_fenced(&carried, request).await
     }
 }

@@ -19,7 +19,7 @@ use holdfast_proto::v1 as proto;
 use tonic::Code;
 
 use self::turn_end::TurnEnd;
-use super::fence::{AnyFence, bad_fence};
+use super::fence::{AnyFence, Carried, bad_fence};
 use crate::base::{Cause, Deadline, Error, grouped};
 use crate::engine::{Client, numbered};
 
@@ -327,12 +327,16 @@ impl State {
         self.delete_with(object, name, Some(fence.into())).await
     }
 
-    fn wire_fence(&self, given: Option<AnyFence>) -> Result<Option<proto::Fence>, Error> {
-        let Some(AnyFence(given)) = given else { return Ok(self.fence.clone()) };
-        match self.fence.as_ref().is_none_or(|own| *own == given) {
-            true => Ok(Some(given)),
-            false => Err(bad_fence("a write has one fence, and this view has another")),
-        }
+    /// Returns the fence for a write: the given one, this view's, or else the one that the program has inherited.
+    pub(crate) async fn carry(&self, given: Option<AnyFence>) -> Result<Carried, Error> {
+        let own = match (given, &self.fence) {
+            (Some(AnyFence(given)), Some(own)) if given != *own => {
+                return Err(bad_fence("a write has one fence, and this view has another"));
+            }
+            (Some(AnyFence(given)), _) => Some(given),
+            (None, own) => own.clone(),
+        };
+        self.client.carry(own, self.deadline()).await
     }
 
     fn deadline(&self) -> Deadline {
@@ -394,6 +398,7 @@ impl State {
         fence: Option<AnyFence>,
     ) -> Result<Written, Error> {
         check_size(&bytes)?;
+        let carried = self.carry(fence).await?;
         let request = proto::SetStateRequest {
             context: None,
             namespace: self.namespace(),
@@ -401,9 +406,9 @@ impl State {
             name: name.to_owned(),
             value: bytes,
             if_revision,
-            fence: self.wire_fence(fence)?,
+            fence: carried.fence.clone(),
         };
-        let response = self.client.write_fenced(request.fence.clone(), request).await?;
+        let response = self.client.write_fenced(&carried, request).await?;
         let has_other_value = !response.written && response.found;
         Ok(Written {
             written: response.written,
@@ -423,16 +428,17 @@ impl State {
         token: Option<u64>,
     ) -> Result<Created, Error> {
         check_size(&bytes)?;
+        let carried = self.carry(fence).await?;
         let request = proto::CreateStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
             value: bytes.clone(),
-            fence: self.wire_fence(fence)?,
+            fence: carried.fence.clone(),
             token,
         };
-        let response = self.client.write_fenced(request.fence.clone(), request).await?;
+        let response = self.client.write_fenced(&carried, request).await?;
         Ok(Created {
             created: response.created,
             value: if response.created { bytes } else { response.value },
@@ -447,14 +453,15 @@ impl State {
         name: &str,
         fence: Option<AnyFence>,
     ) -> Result<bool, Error> {
+        let carried = self.carry(fence).await?;
         let request = proto::DeleteStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
-            fence: self.wire_fence(fence)?,
+            fence: carried.fence.clone(),
         };
-        Ok(self.client.write_fenced(request.fence.clone(), request).await?.deleted)
+        Ok(self.client.write_fenced(&carried, request).await?.deleted)
     }
 }
 

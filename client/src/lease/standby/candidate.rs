@@ -113,6 +113,8 @@ pub enum Missed {
     NameReserved(HeldBy),
     /// Another process renews a lease of the name.
     NameInUse(HeldBy),
+    /// The name owns these other change sources without a lease. Opening a lease would free them.
+    NameOwns(Vec<String>),
     /// A call has failed.
     Failed(Error),
 }
@@ -194,6 +196,10 @@ impl Candidate {
         // If the cluster is replaced, the attempt must fail, because the id may then mean another change source.
         let client = self.client.bound_to(self.client.pool().cluster());
         patience.begin(source, self.last_lease.is_none()).await?;
+        let others = other_claims(&client, &self.master, source).await?;
+        if !others.is_empty() {
+            return Err(Missed::NameOwns(others));
+        }
         let lease = self.open_lease(&client, source, patience).await?;
         patience.note_lease(&lease);
         let (claim, moves) = loop {
@@ -270,6 +276,27 @@ impl Candidate {
         }
         Ok(())
     }
+}
+
+/// Names the change sources that `master` owns without a lease, apart from `source` and its group.
+///
+/// # Errors
+/// The common write errors, because it creates a missing master.
+pub async fn other_claims(
+    client: &Client,
+    master: &str,
+    source: i64,
+) -> Result<Vec<String>, Error> {
+    let (masters, sources) = (client.masters(), client.change_sources());
+    let id = masters.find_id(master).await?;
+    if masters.get(id).await?.is_none_or(|it| it.lease.is_some() || it.claims == 0) {
+        return Ok(Vec::new());
+    }
+    let mut owned = sources.list(None, Some(id)).await?;
+    let group = owned.iter().find(|it| it.id == source).and_then(|it| it.group.clone());
+    owned.retain(|it| it.id != source && (group.is_none() || it.group != group));
+    owned.retain(|it| it.claimant.as_ref().is_some_and(|owner| owner.lease.is_none()));
+    Ok(owned.into_iter().map(|it| it.name).collect())
 }
 
 /// Whether a new attempt, which looks up the change source again and opens a new lease, may succeed.

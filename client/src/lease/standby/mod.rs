@@ -242,6 +242,7 @@ impl Standby {
                     format!("master {} already runs; stop it, or use another name", held.name);
                 name::in_use(&held, message)
             }
+            Missed::NameOwns(sources) => name::owns(&self.candidate.master, &sources),
             Missed::Busy(_) | Missed::NameReserved(_) => unreachable!("the wait has no limit"),
         })
     }

@@ -57,6 +57,14 @@ pub(super) fn in_use(held: &HeldBy, message: String) -> Error {
     Error::refused("LEASE_HELD", Code::FailedPrecondition, message, &fields)
 }
 
+pub(super) fn owns(master: &str, sources: &[String]) -> Error {
+    let message = format!(
+        "master {master} owns {} without a lease, and a new lease would end that; release it, or use another name",
+        sources.join(", ")
+    );
+    Error::refused("LEASE_HELD", Code::FailedPrecondition, message, &[])
+}
+
 /// Whether a running process has the lease, and neither owns the change source nor waits for it.
 ///
 /// A crash or an outage can leave a lease that never joined the queue. So a lease without claims must be renewed first.

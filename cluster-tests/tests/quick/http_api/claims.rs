@@ -168,7 +168,7 @@ async fn a_move_waits_for_whoever_knows_the_fence() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_reports_each_end_of_a_claim() -> anyhow::Result<()> {
     let (cluster, caller) = start().await?;
-    for end in ["changesource release git", "master expire a"] {
+    for end in ["changesource release git --force", "master expire a"] {
         let turn = Turn::new(&caller, "git", "a");
         let fence = turn.take("ttl=1h")?.fence()?;
         cluster.ok(end)?;

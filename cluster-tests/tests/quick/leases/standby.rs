@@ -127,7 +127,7 @@ async fn work_that_ignores_a_move_is_cancelled_before_the_release() -> anyhow::R
 async fn work_is_cancelled_when_its_claim_or_its_lease_is_taken() -> anyhow::Result<()> {
     let site = Site::start().await?;
     let mut master = Master::at(&site, "a");
-    for line in ["changesource release source", "master expire a"] {
+    for line in ["changesource release source --force", "master expire a"] {
         let (_turn, mut ending) = master.turn().await?;
         site.cluster.ok(line)?;
         timeout(HANG, ending.closed()).await?;

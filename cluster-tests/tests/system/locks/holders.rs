@@ -153,7 +153,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
     ensure!(waiter.code(HANG).await? == Some(143));
     let has_left = async || locks.get("deploy").await.ok()??.waiting.is_empty().then_some(());
     wait_for("it has left", bound(millis(100)), has_left).await?;
-    cluster.ok("lock release deploy")?;
+    cluster.ok("lock release deploy --force")?;
     let lost = holder.code(HANG).await?;
     ensure!(lost.is_some_and(|code| code != 0), "the holder of a lost lock ended with {lost:?}");
     // Waiters that gave up do not block the lock.
@@ -211,7 +211,7 @@ async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<
     for name in ["a", "b"] {
         lease.acquire(name, &Slots::Count(1)).await?;
     }
-    cluster.succeed(&["lock", "release", "a"])?;
+    cluster.succeed(&["lock", "release", "a", "--force"])?;
     let left = client.locks().list().await?;
     ensure!(left.iter().map(|lock| &lock.name).eq(["b"]), "{left:?}");
     cluster.finish().await

@@ -2,6 +2,7 @@
 
 mod consumers;
 pub(crate) mod counter;
+mod inherited;
 mod late_copies;
 mod mirrors;
 mod removal;

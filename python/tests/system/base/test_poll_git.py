@@ -37,7 +37,6 @@ class Poller:
         self.install("sleep", "echo >>sleeps; exec /bin/sleep 0.02")
         claimed = json.loads(self.run("holdfast changesource claim repo --as a -o json"))
         self.environment["HOLDFAST_FENCE"] = str(claimed["fence"])
-        self.environment["HOLDFAST_CLAIM_FENCE"] = f"repo:{claimed['fence']}"
 
     def run(self, line: str) -> str:
         shell = ["sh", "-ec", line]

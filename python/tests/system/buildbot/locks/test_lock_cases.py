@@ -136,7 +136,7 @@ def test_without_the_cluster_requests_wait_and_a_stopped_step_leaves_no_waiter_b
 def test_lock_that_an_operator_releases_stops_its_build_which_runs_again(bench, cluster):
     request = bench.request("released", locks=[exclusive("released")])
     bench.enters("released")
-    cluster.run("lock", "release", "released", "--namespace", bench.plugin["namespace"])
+    cluster.run("lock", "release", "released", "--force", "--namespace", bench.plugin["namespace"])
     why = "retry (lost the lock 'released': it was released in the cluster)"
     assert bench.ended(request) == (RETRY, why)
     bench.finish("released")

@@ -1,0 +1,45 @@
+//! The environment variables with which a command under a lock or a claim reaches its cluster, and fences its writes.
+
+use holdfast_client::grants::{self, Grant, Grants, Kind};
+
+use super::ending::Rules;
+use super::handle::Variable;
+use crate::cluster::{Connection, credential};
+use crate::output::{Code, Failure, Outcome};
+
+/// The grants under which this process runs.
+pub(crate) fn inherited() -> Outcome<Grants> {
+    Grants::from_env().map_err(|error| {
+        Failure::new(Code::Usage, error.to_string())
+            .help("pass it on as holdfast lock or changesource claim has set it, or unset it")
+    })
+}
+
+/// Adds a grant of the connection's cluster and namespace to the `outer` ones.
+pub(crate) fn with_grant(
+    outer: &Grants,
+    connection: &Connection,
+    kind: Kind,
+    name: &str,
+    fence: u64,
+) -> Variable {
+    let client = &connection.client;
+    let cluster = client.cluster_id().unwrap_or_default();
+    let (namespace, name) = (client.namespace().to_owned(), name.to_owned());
+    let inner = Grant { kind, cluster, namespace, name, fence };
+    (grants::VARIABLE, Some(outer.text_with(&inner).into()))
+}
+
+/// A grant's fence is valid only in its cluster and namespace, so the command gets both.
+pub(crate) async fn of_cluster(connection: &Connection, rules: Rules) -> [Variable; 4] {
+    let client = &connection.client;
+    let learned = client.confirmed_endpoints().await;
+    let endpoints = if rules.is_master() { &learned } else { &connection.endpoints };
+    let credential = credential::chosen().map_or("".as_ref(), |it| it.path());
+    [
+        ("HOLDFAST_ENDPOINTS", Some(endpoints.join(",").into())),
+        ("HOLDFAST_LEARNED_ENDPOINTS", Some(learned.join(",").into())),
+        ("HOLDFAST_CREDENTIAL", Some(credential.into())),
+        ("HOLDFAST_NAMESPACE", Some(client.namespace().into())),
+    ]
+}
