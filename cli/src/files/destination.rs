@@ -7,13 +7,15 @@
 //!   descriptor such as `/dev/stdout` is a stream, and is written in place.
 //! - Failing to write the whole content to a stream is an error, even if the only cause is that the reader has exited.
 //! - A file that the command has opened as an input is refused, under any of its names.
-//! - Secrets are not written to a terminal.
+//! - Secrets are not written to a terminal, and a regular file behind a stream is made private first.
 //! - Another user's symlink or pipe in a shared directory such as `/tmp` is refused.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{
+    FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -60,8 +62,8 @@ impl Destination {
         Ok(Destination { path: path.to_owned(), to })
     }
 
-    /// Like [`Destination::open`], for secrets. Refuses a terminal; warns if a stream goes to a file others can read.
-    pub(crate) fn for_secret(path: &Path, output: Output) -> Outcome<Destination> {
+    /// Like [`Destination::open`], for secrets. Refuses a terminal, and makes a file behind a stream private.
+    pub(crate) fn for_secret(path: &Path) -> Outcome<Destination> {
         let destination = Destination::open(path)?;
         let (Some(stream), name) = (destination.stream(), name(path)) else {
             return Ok(destination);
@@ -73,11 +75,7 @@ impl Destination {
             )
             .help("name a file, or redirect the output; to see it all the same, add | cat"));
         }
-        if stream.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o044 != 0) {
-            output.note(&format!(
-                "warning: other users can read the file behind {name}, which gets secrets; run chmod 600 on it"
-            ));
-        }
+        make_private(stream).map_err(|error| stays_readable(&name, &error))?;
         Ok(destination)
     }
 
@@ -215,6 +213,28 @@ impl Write for Draft<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Prepares stdout for an answer that has a secret, and that a terminal may show.
+pub(crate) fn make_stdout_private() -> Outcome<()> {
+    let stdout = io::stdout().as_fd().try_clone_to_owned();
+    stdout.and_then(|it| make_private(&it.into())).map_err(|error| stays_readable("stdout", &error))
+}
+
+/// Takes all permissions from the group and from others, if they can read this regular file.
+pub(crate) fn make_private(file: &File) -> io::Result<()> {
+    let found = file.metadata()?;
+    if found.is_file() && found.mode() & 0o044 != 0 {
+        file.set_permissions(Permissions::from_mode(found.mode() & 0o700))?;
+    }
+    Ok(())
+}
+
+fn stays_readable(name: &str, error: &io::Error) -> Failure {
+    let what = format!("other users can read the file behind {name}, and this output has secrets");
+    Failure::new(Code::LocalFiles, what)
+        .cause(format!("cannot change its mode: {error}"))
+        .help("run umask 077 before you create the file, or chmod 600 on it; to write it all the same, use | cat >FILE")
 }
 
 /// A destination's name in messages.

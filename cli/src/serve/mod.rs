@@ -25,6 +25,7 @@ use serde_json::json;
 use tokio::runtime::Builder;
 use tracing::{Level, Metadata};
 
+use crate::files::destination::make_stdout_private;
 use crate::files::input;
 use crate::output::{Exit, Failure, Outcome, Output, become_node, shell};
 use crate::system::{RestartGuard, StopSignals, program};
@@ -168,6 +169,12 @@ fn stop_signal() -> Outcome<impl Future<Output = ()>> {
 
 /// Prints the next steps for a newly formed cluster.
 fn print_first(admin: &Path, lines: &[JoinLine], output: Output) {
+    if let Err(Failure { what, .. }) = make_stdout_private() {
+        let admin = shell::path(admin);
+        return tracing::warn!(
+            "{what}; get join lines with holdfast members invite --credential {admin}"
+        );
+    }
     let commands: Vec<String> = lines.iter().map(shell::join).collect();
     let text = format!(
         "Formed a secured cluster. Within an hour, run each of these lines on one other machine:\n\n  {}\n\n  \

@@ -50,13 +50,8 @@ impl CredentialFormat {
 
     /// Writes a credential to `path`, and the CA file beside it. If `path` is a stream, the CA file is written to the
     /// working directory. If that is not writable, as in a container, the CA follows in the stream as a comment.
-    pub(super) fn write(
-        self,
-        file: &CredentialFile,
-        path: &Path,
-        output: Output,
-    ) -> Outcome<Written> {
-        let destination = Destination::for_secret(path, output)?;
+    pub(super) fn write(self, file: &CredentialFile, path: &Path) -> Outcome<Written> {
+        let destination = Destination::for_secret(path)?;
         if destination.file().is_some() {
             refuse_existing(path)?;
         }

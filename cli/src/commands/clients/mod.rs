@@ -12,6 +12,7 @@ use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::v1::{self, CredentialRole};
 use serde_json::{Value, json};
 
+use super::stray;
 use crate::cluster::{CallArgs, Connection, credential};
 use crate::files::Destination;
 use crate::output::{Code, Exit, Failure, Outcome, Output, Table, shell, with_schema};
@@ -167,7 +168,7 @@ async fn rotate(
     })?;
     check_format(credential, format)?;
     let file = file_of(credential, endpoints(connection).await?, ca);
-    let written = format.write(&file, path, output)?;
+    let written = format.write(&file, path)?;
     let rotated = connection.call(trust.rotate(name, &file.token)).await;
     rotated.map_err(|failure| written.take_back(failure))?;
     let wrote = format!(
@@ -191,9 +192,12 @@ async fn add(
 ) -> Outcome<()> {
     let credential = credential_of(new, namespaces)?;
     check_format(&credential, new.format)?;
+    for namespace in &credential.namespaces {
+        stray::check_namespace(&connection.client, namespace).await?;
+    }
     let file = file_of(&credential, endpoints(connection).await?, &own()?.ca);
     let path = new.file.clone().unwrap_or_else(|| new.format.file_name(&new.name));
-    let written = new.format.write(&file, &path, output)?;
+    let written = new.format.write(&file, &path)?;
     let trust = connection.client.trust();
     let added = connection.call(trust.add(credential.clone(), &file.token)).await;
     added.map_err(|failure| written.take_back(failure))?;
@@ -213,7 +217,7 @@ fn convert(
     credential::choose(Some(source))?;
     let file = own()?;
     let path = path.map_or_else(|| format.file_name(&file.name), Path::to_owned);
-    let written = format.write(file, &path, output)?;
+    let written = format.write(file, &path)?;
     let mut lines = vec![format!("Wrote {}. It has the same token.", written.place())];
     lines.extend(written.hints(file));
     let json = json!({ "schema": "holdfast.clients.convert/v1", "name": file.name });

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::cluster::{Connection, credential, endpoints};
 use crate::commands::trust::seed;
+use crate::files::destination::make_stdout_private;
 use crate::output::{Code, Failure, Outcome, Output, Table, shell};
 use crate::words::{clock_time, human};
 
@@ -26,6 +27,7 @@ pub(super) async fn command(
             None,
         ));
     };
+    make_stdout_private()?;
     let line = JoinLine::new(&members.header.cluster_id, &admin.file().ca, endpoints)
         .map_err(credential::unusable)?;
     connection.call(connection.client.trust().invite(&line, ttl)).await?;

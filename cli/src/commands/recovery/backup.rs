@@ -59,7 +59,7 @@ pub(crate) struct BackupArgs {
 
 pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     let began = Instant::now();
-    let named = named(args, output)?;
+    let named = named(args)?;
     let scratch = named.as_ref().map_or_else(|| Scratch::in_dir(&args.to), Destination::scratch)?;
     let unnamed = scratch.path().join("backup");
     let (connection, losses) = match &args.data_dir {
@@ -72,6 +72,9 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
         let file = unnamed.clone();
         blocking(output, "reading the backup back", move || recovery::check(&file)).await?
     };
+    if let Some(file) = named.as_ref().and_then(Destination::file) {
+        check_same_cluster(file, &args.to, &head)?;
+    }
     let to = named.map_or_else(|| Destination::regular(&args.to.join(name(args, &head))), Ok)?;
     let bytes = fs::metadata(&unnamed).map_err(|error| to.failed(&error))?.len();
     // Use another thread, because the reader of a pipe may be slow.
@@ -107,7 +110,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
 }
 
 /// Returns the file or stream to write the backup to, or `None` if the user gave a directory.
-fn named(args: &BackupArgs, output: Output) -> Outcome<Option<Destination>> {
+fn named(args: &BackupArgs) -> Outcome<Option<Destination>> {
     let to = args.to.as_path();
     if to.is_dir() && !is_dash(to) {
         return Ok(None);
@@ -123,15 +126,40 @@ fn named(args: &BackupArgs, output: Output) -> Outcome<Option<Destination>> {
             File::open(to).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut start));
         read.is_ok() && MAGIC.starts_with(&start)
     };
-    let destination = Destination::for_secret(to, output)?;
+    let destination = Destination::for_secret(to)?;
     if destination.file().is_some_and(|file| file.exists() && !is_backup()) {
         return Err(Failure::new(
             Code::LocalFiles,
             format!("{} exists, and is not a backup file", to.display()),
         )
-        .help("name another file; only an older backup is overwritten"));
+        .help("name another file; only an older backup of the same cluster is overwritten"));
     }
     Ok(Some(destination))
+}
+
+/// Refuses to replace another cluster's backup, which may be all that is left of that cluster. Messages refer to `file`
+/// as `name`.
+fn check_same_cluster(file: &Path, name: &Path, new: &Head) -> Outcome<()> {
+    use io::ErrorKind::{InvalidData, NotFound, Unsupported};
+    let (name, ours) = (name.display(), &new.cluster_id);
+    let failure = match File::open(file).and_then(Head::read) {
+        Ok(old) if old.cluster_id == *ours => return Ok(()),
+        Ok(Head { cluster_id, .. }) => {
+            let cause = format!(
+                "it is from cluster {cluster_id}, and the new backup is from cluster {ours}"
+            );
+            Failure::new(Code::ForeignCluster, format!("{name} is a backup of another cluster"))
+                .cause(cause)
+        }
+        // Nothing can be restored from an empty or damaged file.
+        Err(error) if [NotFound, InvalidData].contains(&error.kind()) => return Ok(()),
+        Err(error) if error.kind() == Unsupported => {
+            Failure::new(Code::NewerFormat, format!("{name} may be a backup of another cluster"))
+                .cause(error.to_string())
+        }
+        Err(error) => return Err(Failure::file("read", file, &error)),
+    };
+    Err(failure.help("name another file or a directory; or delete the file if nobody needs it"))
 }
 
 /// Writes and syncs the backup of a stopped node. Returns a list of the data that could not be recovered.

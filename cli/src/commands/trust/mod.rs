@@ -69,7 +69,7 @@ pub(crate) async fn run(args: &TrustArgs, output: Output) -> Outcome<Exit> {
 
 async fn secure(args: &TrustArgs, file: &Path, output: Output) -> Outcome<()> {
     let (connection, change) = Change::open(args, output).await?;
-    let destination = Destination::for_secret(file, output)?;
+    let destination = Destination::for_secret(file)?;
     let credential = if destination.file().is_some() {
         change.secure(&connection.client, file).await?;
         shell::path(file)
