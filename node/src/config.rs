@@ -68,6 +68,8 @@ pub struct Config {
     pub advertise_peer: Option<String>,
     /// Additional names and addresses that HTTP clients may use for this node, such as a proxy's.
     pub allow_host: Vec<String>,
+    /// The users that a plain node on loopback serves besides its own and root: names, user ids, or `all`.
+    pub allow_user: Vec<String>,
     /// The source address for connections to other nodes; `None` lets the system choose. Useful on machines with
     /// several addresses, and to distinguish nodes on one machine.
     pub peer_source_addr: Option<IpAddr>,
@@ -129,6 +131,7 @@ impl Config {
             unlisted_host: None,
             advertise_peer: None,
             allow_host: Vec::new(),
+            allow_user: Vec::new(),
             peer_source_addr: None,
             node_id: None,
             start: Start::Existing,

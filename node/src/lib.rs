@@ -13,7 +13,7 @@
 //! 6. `tasks`: background tasks, such as membership changes, disk checks and log purges
 //! 7. `request`: the path of a write, a read and a watch
 //! 8. `raft`: consensus, and the connections to other nodes
-//! 9. `security`, `monitoring`: keys, tokens and the audit log; alarms, events and findings
+//! 9. `security`, `monitoring`: keys, tokens, local users and the audit log; alarms, events and findings
 //! 10. `store`: the data directory, the log and the state on disk
 //! 11. `liveness`: pure decisions on progress and readiness, and their timers
 //! 12. `runtime`, `config`: tasks, timers and clocks; the settings of a node
@@ -96,6 +96,8 @@ pub use recovery as rescue;
 pub use runtime::process;
 #[cfg(not(feature = "sim"))]
 pub use security::certificates::new_authority;
+#[cfg(not(feature = "sim"))]
+pub use security::users::{ForeignUser, Users};
 #[cfg(not(feature = "sim"))]
 pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, serve, serve_with};
 #[cfg(not(feature = "sim"))]

@@ -226,13 +226,14 @@ class Refused(HoldfastError):
 class AccessDenied(Refused):
     """The client and the cluster do not accept each other, or the call is not allowed.
 
-    The same client works again when its credential file is fixed. ``reason`` is one of:
+    The same client works again when the cause is fixed. ``reason`` is one of:
 
     - ``BAD_CREDENTIAL``: the file is missing or malformed;
     - ``UNTRUSTED``: the nodes use a different CA than the file, or are not secured;
     - ``TLS_REQUIRED``: the cluster is secured, and the client has no credential;
     - ``UNAUTHENTICATED``: the cluster does not know the credential, or has removed it;
-    - ``FORBIDDEN``: the credential does not allow this call, namespace, lease or upload.
+    - ``FORBIDDEN``: the credential does not allow this call, namespace, lease or upload;
+    - ``FOREIGN_USER``: a plain node on loopback does not serve this user of its machine.
     """
 
 
@@ -362,6 +363,7 @@ _BY_REASON: dict[str, type[Refused]] = {
     "TLS_REQUIRED": AccessDenied,
     "UNAUTHENTICATED": AccessDenied,
     "FORBIDDEN": AccessDenied,
+    "FOREIGN_USER": AccessDenied,
 }
 _BY_CODE: dict[int, type[Refused]] = {
     3: BadRequest,  # INVALID_ARGUMENT

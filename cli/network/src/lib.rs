@@ -28,6 +28,6 @@ pub mod relay;
 pub mod rules;
 
 pub use hosts::{host_of, node_at};
-pub use network::{Network, PATIENCE, Route};
+pub use network::{Admission, Network, PATIENCE, Route};
 pub use relay::Flow;
 pub use rules::Rules;

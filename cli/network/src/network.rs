@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -41,6 +42,11 @@ pub struct Route {
     pub target: SocketAddr,
 }
 
+/// Yields an accepted connection if it may be relayed. Otherwise it has dealt with the caller.
+pub type Admission = Pin<Box<dyn Future<Output = Option<TcpStream>> + Send>>;
+
+type Admit = Arc<dyn Fn(TcpStream) -> Admission + Send + Sync>;
+
 /// A proxy network between nodes. Dropping it closes all listeners and connections.
 #[derive(Debug)]
 pub struct Network {
@@ -61,18 +67,28 @@ enum Order {
 }
 
 impl Network {
-    /// Starts a network with no nodes and no rules.
+    /// Starts a network with no nodes and no rules, which relays for every caller.
     ///
     /// # Errors
     /// Fails if the network's thread cannot be started.
     pub fn start() -> io::Result<Network> {
+        Network::admitting(|caller| Box::pin(std::future::ready(Some(caller))))
+    }
+
+    /// Like [`Network::start`], but each accepted connection passes `admit` first.
+    ///
+    /// # Errors
+    /// Fails if the network's thread cannot be started.
+    pub fn admitting(
+        admit: impl Fn(TcpStream) -> Admission + Send + Sync + 'static,
+    ) -> io::Result<Network> {
         let (rules, _) = watch::channel(Rules::default());
         let (orders, queue) = mpsc::unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let seen = rules.subscribe();
         let thread = std::thread::Builder::new()
             .name("network".to_owned())
-            .spawn(move || runtime.block_on(run(queue, seen)))?;
+            .spawn(move || runtime.block_on(run(queue, seen, Arc::new(admit))))?;
         Ok(Network { rules, orders, routes: Mutex::default(), thread: Some(thread) })
     }
 
@@ -147,7 +163,11 @@ impl Drop for Network {
     }
 }
 
-async fn run(mut orders: mpsc::UnboundedReceiver<Order>, rules: watch::Receiver<Rules>) {
+async fn run(
+    mut orders: mpsc::UnboundedReceiver<Order>,
+    rules: watch::Receiver<Rules>,
+    admit: Admit,
+) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut doors = JoinSet::new();
     let mut open = HashMap::new();
@@ -155,7 +175,8 @@ async fn run(mut orders: mpsc::UnboundedReceiver<Order>, rules: watch::Receiver<
         match order {
             Order::Open(route, listener) => match TcpListener::from_std(listener) {
                 Ok(listener) => {
-                    let door = Door { route, rules: rules.clone(), slots: Arc::clone(&slots) };
+                    let (slots, admit) = (Arc::clone(&slots), Arc::clone(&admit));
+                    let door = Door { route, rules: rules.clone(), slots, admit };
                     open.insert(route.node, doors.spawn(door.stand(listener)));
                 }
                 Err(error) => eprintln!("network: listen at {}: {error}", route.listen),
@@ -178,6 +199,7 @@ struct Door {
     route: Route,
     rules: watch::Receiver<Rules>,
     slots: Arc<Semaphore>,
+    admit: Admit,
 }
 
 impl Door {
@@ -192,9 +214,11 @@ impl Door {
             match accepted {
                 Ok((near, source)) => {
                     let (up, down) = self.lanes(node_at(source.ip()));
-                    let carried = connect(near, self.route.target, up, down);
+                    let (admission, target) = ((self.admit)(near), self.route.target);
                     connections.spawn(async move {
-                        carried.await;
+                        if let Some(near) = admission.await {
+                            connect(near, target, up, down).await;
+                        }
                         drop(slot);
                     });
                 }

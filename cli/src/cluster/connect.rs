@@ -36,6 +36,7 @@ impl Connection {
     /// endpoint.
     pub(crate) async fn open(args: &CallArgs, output: Output) -> Outcome<Self> {
         let endpoints = endpoints::resolve(&args.cluster)?;
+        reach::check_ports(&endpoints).await?;
         if args.timeout.is_none() {
             reach::check(&endpoints::with_learned(&endpoints)).await?;
         }
@@ -196,6 +197,8 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
         ),
         "FORBIDDEN" => Failure::new(Code::Forbidden, message)
             .help("check --namespace, or use another credential; holdfast clients list shows their roles"),
+        "FOREIGN_USER" => Failure::new(Code::ForeignUser, message)
+            .help("run the command as the node's user, or start your own cluster: holdfast up --base-port 0"),
         "FAULT" => Failure::new(Code::NodeFault, message)
             .help("that node has stopped or will; read its log, and ask another node"),
         _ => by_status(status, message),

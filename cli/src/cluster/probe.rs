@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::credential;
 use super::endpoints::with_learned;
+use super::local::chosen;
 use crate::words::measured;
 
 pub(crate) use holdfast_client::{Member, NodeStatus, Role};
@@ -94,7 +95,7 @@ impl Probe {
         Self { endpoints: endpoints.to_vec(), ask_every: ASK_EAGERLY, shared: Arc::default() }
     }
 
-    /// Returns the first error with which a node rejected the caller's credential, if that has happened.
+    /// Returns the first error with which a node rejected the caller's credential or user, if that has happened.
     pub(crate) fn refusal(&self) -> Option<&Error> {
         self.shared.refusal.get()
     }
@@ -242,12 +243,17 @@ impl Probe {
             Ok(_) => {
                 self.shared.first_answer_took.get_or_init(|| began.elapsed());
             }
-            Err(error @ Error::Refused { code: Code::Unauthenticated, .. }) => {
+            Err(
+                error @ Error::Refused {
+                    code: Code::Unauthenticated | Code::PermissionDenied, ..
+                },
+            ) => {
                 self.shared.refusal.get_or_init(|| error.clone());
             }
             Err(_) => {}
         }
-        answer.map_err(|error| reason(&error))
+        let status = answer.map_err(|error| reason(&error))?;
+        chosen::check(&status.header.cluster_id).map(|()| status)
     }
 
     fn distance(&self) -> Duration {

@@ -131,6 +131,7 @@ codes! {
     NotReady "not-ready" CannotWrite,
     Unauthenticated "unauthenticated" Refused,
     Forbidden "forbidden" Refused,
+    ForeignUser "foreign-user" Refused,
     NotInvited "not-invited" Refused,
     InitRefused "init-refused" Refused,
     StaleFence "stale-fence" Refused,

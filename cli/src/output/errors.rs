@@ -175,6 +175,13 @@ impl Failure {
     }
 }
 
+impl From<holdfast_node::config::Invalid> for Failure {
+    fn from(invalid: holdfast_node::config::Invalid) -> Self {
+        Failure::new(Code::BadConfig, invalid.to_string())
+            .help("correct the flag, the variable or the line of the configuration file")
+    }
+}
+
 impl From<ServeError> for Failure {
     fn from(error: ServeError) -> Failure {
         let code = Code::from_name(error.code()).unwrap_or(Code::Bug);

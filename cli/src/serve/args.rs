@@ -40,6 +40,9 @@ pub(crate) struct ServeArgs {
     /// Extra host names that HTTP clients may use, such as a proxy's; also listed in the node's certificate
     #[arg(long, env = "HOLDFAST_ALLOW_HOST", value_delimiter = ',', value_name = "HOST,…")]
     pub(crate) allow_host: Vec<String>,
+    /// Users of this machine that a plain node on loopback serves besides its own and root: names, user ids, or all
+    #[arg(long, env = "HOLDFAST_ALLOW_USER", value_delimiter = ',', value_name = "NAME,…")]
+    pub(crate) allow_user: Vec<String>,
     /// Source address of connections to other nodes [default: chosen by the system]
     #[arg(long, env = "HOLDFAST_PEER_SOURCE_ADDR", value_name = "IP")]
     pub(crate) peer_source_addr: Option<IpAddr>,

@@ -30,6 +30,7 @@ pub(crate) struct ConfigFile {
     pub(crate) advertise_client: Option<String>,
     pub(crate) advertise_peer: Option<String>,
     pub(crate) allow_host: Option<Vec<String>>,
+    pub(crate) allow_user: Option<Vec<String>>,
     pub(crate) peer_source_addr: Option<IpAddr>,
     pub(crate) node_id: Option<u64>,
     pub(crate) join: Option<Vec<String>>,
@@ -126,7 +127,7 @@ mod tests {
              peer_source_addr = \"127.0.0.9\"\nnode_id = 3\njoin = [\"b:1\"]\nseed = \"/s\"\n\
              heartbeat_ms = 50\nelection_min_ms = 150\nelection_max_ms = 300\n\
              snapshot_every_entries = 1000\nlog_keep_entries = 10\nquota_bytes = 9000000\n\
-             disk_floor_bytes = 0\nlog_format = \"json\"\n",
+             allow_user = [\"u\"]\ndisk_floor_bytes = 0\nlog_format = \"json\"\n",
         )
         .unwrap();
         assert_eq!(file.node_id, Some(3));

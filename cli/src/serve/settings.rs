@@ -40,6 +40,9 @@ pub(crate) const SETTINGS: &[Setting] = &[
     Setting::new("allow_host", |config| quoted_list(&config.allow_host))
         .bound("at most 64 names or IP addresses")
         .example("[\"holdfast.example\"]"),
+    Setting::new("allow_user", |config| quoted_list(&config.allow_user))
+        .bound("allowing a proxy's user admits whoever can reach the proxy")
+        .example("[\"prometheus\"]"),
     Setting::new("peer_source_addr", |config| config.peer_source_addr.map(quoted))
         .bound("an address of this machine")
         .example("\"192.0.2.1\""),

@@ -3,6 +3,7 @@
 use std::env;
 use std::path::PathBuf;
 
+use holdfast_node::Users;
 use holdfast_node::config::{Config, Start};
 
 use super::args::ServeArgs;
@@ -40,6 +41,10 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     let seed = args.seed.clone().or(file.seed.clone());
     config.seed = seed.map(|path| if input::is_dash(&path) { "/dev/stdin".into() } else { path });
     addresses::settle(&mut config, args, &file);
+    config.allow_user = endpoints::split(match args.allow_user.is_empty() {
+        true => file.allow_user.as_deref().unwrap_or_default(),
+        false => &args.allow_user,
+    });
     config.moved = args.moved;
     set(&mut config.heartbeat_ms, args.heartbeat_ms, file.heartbeat_ms);
     set(&mut config.election_min_ms, args.election_min_ms, file.election_min_ms);
@@ -56,10 +61,8 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     set(&mut config.disk_floor_bytes, args.disk_floor_bytes, file.disk_floor_bytes);
     config.log_format = args.log_format.or(file.log_format).unwrap_or(config.log_format);
     config.unsafe_no_sync = args.unsafe_no_sync;
-    config.validate().map_err(|error| {
-        Failure::new(Code::BadConfig, error.to_string())
-            .help("correct the flag, the variable or the line of the configuration file")
-    })?;
+    config.validate()?;
+    Users::new(&config.allow_user)?;
     addresses::check(&config)?;
     Ok(config)
 }

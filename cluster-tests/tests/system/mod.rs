@@ -17,3 +17,4 @@ mod state;
 mod stm;
 mod trust;
 mod upgrades;
+mod users;

@@ -367,7 +367,7 @@ pub(crate) fn cause_of(status: &Status) -> &str {
 }
 
 /// The status for an unauthenticated caller. It reveals nothing about the cluster.
-pub(super) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
+pub(crate) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
     let reach = if code == Code::Unavailable { "node" } else { "copy" };
     let metadata = [("applied", "no"), ("reach", reach)]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));

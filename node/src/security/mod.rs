@@ -10,7 +10,9 @@
 
 pub(crate) mod audit;
 pub(crate) mod certificates;
+mod sock_diag;
 pub(crate) mod tokens;
+pub(crate) mod users;
 mod verifier;
 
 use std::io;
@@ -86,6 +88,11 @@ impl Security {
     /// Whether this node listens on a non-loopback address, although its security mode allows only loopback.
     pub(crate) fn is_exposed_unasked(&self) -> bool {
         self.is_exposed && self.network() == Network::Loopback
+    }
+
+    /// Whether this node serves only [some users](users) of its machine. Once this is false, it stays false.
+    pub(crate) fn checks_users(&self) -> bool {
+        !self.is_exposed && self.network() == Network::Loopback
     }
 
     /// Lets `with` read or change the in-memory copy of the TRUST file. `save` writes changes to disk.

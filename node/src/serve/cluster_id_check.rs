@@ -20,10 +20,11 @@ const STATUS_MAX: Duration = Duration::from_secs(1);
 /// the check runs only once, and missing an existing cluster would create a second one.
 const FIRST_STATUS_MAX: Duration = Duration::from_secs(3);
 
-/// What a node reveals to a caller without TLS: its cluster id, or only that it is secured.
+/// What a node reveals to a caller without TLS: its cluster id, or only why it keeps that id back.
 enum Found {
     Cluster(String),
     Secured,
+    OfOtherUser,
 }
 
 /// Fails if the nodes at `endpoints` belong to a different cluster than the data directory does (`own`).
@@ -68,6 +69,7 @@ pub(super) async fn check_none(
         let other = match found {
             Some(Found::Cluster(id)) => format!("cluster {id}"),
             Some(Found::Secured) => "a secured cluster".to_owned(),
+            Some(Found::OfOtherUser) => "a cluster of another user".to_owned(),
             None => continue,
         };
         return Err(ServeError::new(
@@ -102,8 +104,10 @@ async fn look(plain: &Dialer, endpoint: &str, patience: Duration) -> Option<Foun
     let mut client = ClusterClient::new(channel);
     match runtime::until(runtime::now() + patience, client.status(v1::StatusRequest {})).await? {
         Ok(answer) => Some(Found::Cluster(answer.into_inner().header?.cluster_id)),
-        Err(status) => {
-            (status.get_details_error_info()?.reason == "TLS_REQUIRED").then_some(Found::Secured)
-        }
+        Err(status) => match status.get_details_error_info()?.reason.as_str() {
+            "TLS_REQUIRED" => Some(Found::Secured),
+            "FOREIGN_USER" => Some(Found::OfOtherUser),
+            _ => None,
+        },
     }
 }

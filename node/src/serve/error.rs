@@ -82,6 +82,15 @@ impl ServeError {
         ServeError::new("bad-config", what, invalid.rule, help)
     }
 
+    pub(super) fn users_unknown(error: &std::io::Error) -> ServeError {
+        ServeError::new(
+            "bad-config",
+            "this node cannot keep other users of the machine out",
+            format!("the kernel does not tell who owns a connection (sock_diag): {error}"),
+            "to serve every user, add --allow-user all, or set HOLDFAST_ALLOW_USER=all",
+        )
+    }
+
     pub(super) fn bind(addr: SocketAddr, error: &std::io::Error) -> ServeError {
         let what = format!("cannot listen on {addr}");
         if error.kind() == std::io::ErrorKind::AddrInUse {

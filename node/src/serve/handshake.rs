@@ -4,6 +4,7 @@
 //! unsecured node accepts TLS on its peer port, because peers may learn before it does that the cluster was secured.
 //! Until the node is running, client connections wait here, except those that use plain HTTP/1.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::grpc::peer::gate::Gate;
 use crate::runtime::watch;
 use crate::security::audit;
 use crate::security::certificates;
+use crate::security::users::{ForeignUser, Users};
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
@@ -35,6 +37,7 @@ pub(super) enum Port {
 pub(super) struct Handshakes {
     pub(super) gate: Gate,
     pub(super) links: Links,
+    pub(super) users: Arc<Users>,
     /// Whether the client port accepts calls. Also true while a new node with a seed file waits for its cluster.
     pub(super) is_serving: watch::Receiver<bool>,
 }
@@ -50,6 +53,7 @@ impl Handshakes {
             (stream.peer_addr().ok()?, self.gate.security(), [0; 2]);
         // A socket of both families shows an IPv4 caller as ::ffff:a.b.c.d.
         remote.set_ip(remote.ip().to_canonical());
+        let foreign_user = self.foreign_user(&stream).ok()?;
         if port == Port::Peer {
             self.gate.knock();
         }
@@ -60,7 +64,7 @@ impl Handshakes {
         }
         if first[0] == HANDSHAKE {
             if port == Port::Peer || self.is_certified() {
-                return self.accept(stream, remote).await;
+                return self.accept(stream, remote, foreign_user).await;
             }
             if security.is_secured() {
                 // The CA has not arrived yet, so a client could not verify this node.
@@ -68,7 +72,19 @@ impl Handshakes {
             }
             audit::refused(remote.ip(), "the caller speaks TLS, and this cluster is not secured");
         }
-        Some((Box::new(stream), self.links.open(remote, Proof::Plain)))
+        Some((Box::new(stream), self.links.open(remote, Proof::Plain, foreign_user)))
+    }
+
+    /// Looks the caller's user up, if the node checks users. After an error, the caller may try again.
+    fn foreign_user(&self, stream: &TcpStream) -> io::Result<Option<ForeignUser>> {
+        if !self.gate.security().checks_users() {
+            return Ok(None);
+        }
+        self.users.foreign(stream).inspect_err(|error| {
+            if error.kind() != io::ErrorKind::NotConnected {
+                audit::refused("a caller", format_args!("cannot look up its user: {error}"));
+            }
+        })
     }
 
     /// Whether clients can verify this node. A new node can be ready before [`trust::follow`] has noticed the CA in its
@@ -83,16 +99,18 @@ impl Handshakes {
         &self,
         stream: TcpStream,
         remote: SocketAddr,
+        foreign_user: Option<ForeignUser>,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
         let accepted =
             TlsAcceptor::from(Arc::new(self.gate.security().server())).accept(stream).await;
         let stream = accepted.inspect_err(|error| log(remote, error)).ok()?;
         let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
-        Some((Box::new(stream), self.links.open(remote, key.map_or(Proof::Anonymous, Proof::Key))))
+        let proof = key.map_or(Proof::Anonymous, Proof::Key);
+        Some((Box::new(stream), self.links.open(remote, proof, foreign_user)))
     }
 }
 
-fn log(remote: SocketAddr, error: &std::io::Error) {
+fn log(remote: SocketAddr, error: &io::Error) {
     let why = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(rustls::Error::PeerIncompatible(_)) => "the caller does not offer TLS 1.3 with P-256",
         Some(rustls::Error::AlertReceived(_)) => {

@@ -199,6 +199,12 @@ impl Asking<'_> {
             "NAME_REFUSED" => {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
+            "FOREIGN_USER" if self.roster.is_none() => ServeError::new(
+                "foreign-user",
+                "the cluster refuses this node",
+                message,
+                "run all nodes as one user, or let each node allow the users of the others",
+            ),
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
             // Only a new node gives up. For a member, these codes mean that one of the two nodes lags, so it retries.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {

@@ -1,7 +1,8 @@
-//! The outermost check of both ports, which keeps web sites out.
+//! The outermost check of both ports, which keeps web sites and other users of the machine out.
 //!
 //! Invariants:
 //! - Every request passes the [`Guard`], except those for [`UNGUARDED`] on the client port.
+//! - A user that the node does not serve gets only the health probes, and the greeting of a node without a cluster.
 //! - Only a POST over HTTP/2 with gRPC's content type reaches a gRPC service. tonic itself checks none of the three.
 //!
 //! Probes and scrapers call a few times a minute, so each HTTP/1 connection is closed after its response instead of
@@ -17,13 +18,18 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
 use tonic::service::Routes;
 
+use crate::grpc::access::caller::is_probe;
+use crate::grpc::access::peers::HELLO;
 use crate::grpc::header::is_grpc;
+use crate::grpc::peer::gate::Gate;
 use crate::request::node::Node;
+use crate::security::audit;
+use crate::security::users::ForeignUser;
 use crate::web;
-use crate::web::guard::{self, Guard};
+use crate::web::guard::{self, Guard, Refused};
 
-/// The paths that probes and scrapers call under any name. They change nothing, and show no stored data.
-const UNGUARDED: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+/// The paths that probes call under any name. They change nothing, and show no stored data.
+const UNGUARDED: [&str; 2] = ["/livez", "/readyz"];
 
 /// The state of the client port's outermost middleware.
 pub(super) struct Front {
@@ -47,11 +53,9 @@ impl Front {
 }
 
 /// Guards the routes of the peer port, which serves only gRPC.
-pub(super) fn around_peers(guard: Guard, routes: Routes) -> Routes {
-    let check = async |State(guard): State<Guard>, request: Request, next: Next| {
-        only_grpc(&guard, request, next).await
-    };
-    Routes::from(routes.into_axum_router().layer(middleware::from_fn_with_state(guard, check)))
+pub(super) fn around_peers(guard: Guard, gate: Gate, routes: Routes) -> Routes {
+    let check = middleware::from_fn_with_state((guard, gate), peer_port);
+    Routes::from(routes.into_axum_router().layer(check))
 }
 
 /// The answer to a request that is neither a gRPC call nor for an HTTP route.
@@ -65,8 +69,14 @@ pub(super) fn not_found() -> Response {
 
 async fn client_port(State(front): State<Arc<Front>>, request: Request, next: Next) -> Response {
     let (version, path) = (request.version(), request.uri().path());
-    let mut response = if UNGUARDED.contains(&path) {
+    let foreign_user = front.guard.foreign_user(&request).filter(|_| !is_probe(path));
+    let mut response = if let Some(user) = foreign_user {
+        front.node.iter().for_each(|node| node.counters.refused("FOREIGN_USER"));
+        Box::pin(refuse(user, request)).await
+    } else if UNGUARDED.contains(&path) {
         next.run(request).await
+    } else if path == "/metrics" {
+        Box::pin(web::front(&front.guard, false, request, next)).await
     } else if web::has(path) {
         let is_secured = front.node.as_ref().is_some_and(|node| node.peers.security().is_secured());
         // Without the box, this future would be stored inline, and would enlarge the future of every gRPC call.
@@ -79,6 +89,28 @@ async fn client_port(State(front): State<Arc<Front>>, request: Request, next: Ne
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
+}
+
+async fn peer_port(
+    State((guard, gate)): State<(Guard, Gate)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // A joining node does not know yet whether its cluster checks users, and the leader greets it first.
+    let is_open = gate.peers().is_none() && request.uri().path() == HELLO;
+    match guard.foreign_user(&request).filter(|_| !is_open) {
+        Some(user) => Box::pin(refuse(user, request)).await,
+        None => only_grpc(&guard, request, next).await,
+    }
+}
+
+async fn refuse(user: ForeignUser, request: Request) -> Response {
+    let refused = Refused::of_user(user).await;
+    audit::refused("a local caller", format_args!("{}; {}", refused.cause, refused.help));
+    match request.uri().path() {
+        path if web::has(path) => web::refusal(refused, path),
+        _ => refused.response_to(request.headers()),
+    }
 }
 
 async fn only_grpc(guard: &Guard, request: Request, next: Next) -> Response {

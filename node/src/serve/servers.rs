@@ -23,6 +23,7 @@ use crate::grpc::services::waiting::Waiting;
 use crate::request::budget::Budget;
 use crate::request::node::Node;
 use crate::runtime::{self, ClientThreads, watch};
+use crate::security::users::Users;
 use crate::store::DataDir;
 use crate::web::guard::Guard;
 
@@ -60,22 +61,32 @@ impl Servers {
         config: &Config,
         waiting: Option<&Arc<Waiting>>,
         Sockets { client, peer }: Sockets,
+        users: Users,
         budget: &Budget,
     ) -> Result<Servers, ServeError> {
+        let client_addr = client.local_addr().map_err(ServeError::socket)?;
+        if gate.security().checks_users() {
+            users.check_kernel(client_addr).map_err(|error| ServeError::users_unknown(&error))?;
+        }
         let threads = ClientThreads::start().map_err(ServeError::threads)?;
         let (links, (serves, is_serving)) = (Links::new(budget), watch::channel(waiting.is_some()));
-        let handshakes = Handshakes { gate: gate.clone(), links: links.clone(), is_serving };
+        let handshakes = Handshakes {
+            gate: gate.clone(),
+            links: links.clone(),
+            users: Arc::new(users),
+            is_serving,
+        };
         let guard = Guard::new(config, gate.security());
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
-        let for_clients = config.client_endpoint(client.local_addr().map_err(ServeError::socket)?);
+        let for_clients = config.client_endpoint(client_addr);
         let peer_routes = grpc::peer::routes::peer_routes(gate, &for_clients);
         // The peer server runs until dropped. A stopping node must keep receiving entries from the next leader, because
         // the last reads of the node's clients wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
-            origin_check::around_peers(guard.clone(), peer_routes),
+            origin_check::around_peers(guard.clone(), gate.clone(), peer_routes),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));

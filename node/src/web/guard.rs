@@ -9,7 +9,8 @@
 //! - The port in `Host` is ignored, because tunnels and proxies change the port.
 //! - Another origin may not read, embed or frame any response.
 //!
-//! This guard is not access control: any program can send headers that pass.
+//! These checks are not access control: any program can send headers that pass. The refusal of another user of the
+//! machine is, and this module only words it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,8 +24,13 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 
 use crate::config::{Config, host_and_port};
+use crate::grpc::access::link::Link;
+use crate::grpc::header::is_grpc;
+use crate::grpc::status::to_stranger;
 use crate::request::node::Node;
+use crate::runtime;
 use crate::security::Security;
+use crate::security::users::ForeignUser;
 
 /// Refuses the requests that a foreign web site might have sent through its visitor's browser.
 #[derive(Clone)]
@@ -38,7 +44,7 @@ pub struct Guard {
 /// Why a request was refused. Nothing was applied.
 #[derive(Debug)]
 pub struct Refused {
-    /// `foreign-host` or `foreign-origin`.
+    /// `foreign-host`, `foreign-origin` or `foreign-user`.
     pub code: &'static str,
     /// What is wrong with the request.
     pub cause: String,
@@ -83,6 +89,12 @@ impl Guard {
         }
     }
 
+    /// The request's user, if the node does not serve it. A cluster that is secured later asks for credentials instead.
+    pub(crate) fn foreign_user<B>(&self, request: &Request<B>) -> Option<ForeignUser> {
+        let user = request.extensions().get::<Arc<Link>>()?.foreign_user?;
+        self.security.as_ref()?.checks_users().then_some(user)
+    }
+
     fn is_own(&self, authority: &str) -> bool {
         host_and_port(authority).is_some_and(|(host, _)| {
             host == "localhost" || host.parse::<IpAddr>().is_ok() || self.hosts.contains(&host)
@@ -110,6 +122,30 @@ impl Guard {
 impl Refused {
     /// The HTTP status code for every request that the guard refuses.
     pub const STATUS: StatusCode = StatusCode::FORBIDDEN;
+
+    /// Builds the refusal of a user of this machine, with the user's name.
+    pub async fn of_user(user: ForeignUser) -> Refused {
+        let (who, name) = runtime::blocking(move || user.describe()).await;
+        Refused {
+            code: "foreign-user",
+            cause: format!("this node does not serve {who}"),
+            help: format!("the node's owner can admit it with --allow-user {name}"),
+        }
+    }
+
+    /// The code as the reason of a gRPC status.
+    pub(crate) fn reason(&self) -> String {
+        self.code.to_uppercase().replace('-', "_")
+    }
+
+    /// Like [`Refused::response`], but a gRPC call gets a status that tells its client not to retry.
+    pub fn response_to(&self, headers: &HeaderMap) -> Response {
+        if !is_grpc(headers) {
+            return self.response();
+        }
+        let message = format!("{}; {}", self.cause, self.help);
+        to_stranger(tonic::Code::PermissionDenied, &self.reason(), &message).into_http()
+    }
 
     /// Builds a plain-text HTTP response with the error code, the cause and the help text.
     pub fn response(&self) -> Response {

@@ -16,7 +16,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use crate::request::node::Node;
-use guard::Guard;
+use guard::{Guard, Refused};
 
 /// Marks a response whose HTTP/1 connection stays open afterwards.
 #[derive(Clone)]
@@ -37,6 +37,16 @@ pub(crate) fn has(path: &str) -> bool {
     v1::has(path) || path == "/"
 }
 
+/// Builds the response to a refused request for one of this module's paths.
+pub(crate) fn refusal(refused: Refused, path: &str) -> Response {
+    if !v1::has(path) {
+        return refused.response();
+    }
+    let mut response = v1::Error::from(refused).into_response();
+    guard::protect(response.headers_mut());
+    response
+}
+
 /// Answers a request for one of this module's paths. `is_secured` says whether the page needs a credential.
 pub(crate) async fn front(
     guard: &Guard,
@@ -46,8 +56,7 @@ pub(crate) async fn front(
 ) -> Response {
     let is_v1 = v1::has(request.uri().path());
     let mut response = match guard.check(&request) {
-        Err(refused) if is_v1 => v1::Error::from(refused).into_response(),
-        Err(refused) => refused.response(),
+        Err(refused) => return refusal(refused, request.uri().path()),
         Ok(()) if is_v1 => v1::in_json(next.run(request).await),
         Ok(()) => match is_secured.then(|| page::refusal(&request)).flatten() {
             Some(refusal) => refusal,

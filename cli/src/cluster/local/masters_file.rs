@@ -3,16 +3,14 @@
 //! It follows the rules of the state file. It is a separate file, because earlier releases refuse a state file with
 //! unknown fields.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::places::Places;
 use super::process::{ProcessId, ProcessState};
-use super::state_file::{Lock, broken, write_json};
-use crate::output::{Failure, Outcome};
+use super::state_file::{Lock, read_json, write_json};
+use crate::output::Outcome;
 
 const SCHEMA: &str = "holdfast.local-masters/v1";
 
@@ -38,16 +36,8 @@ struct Content {
 impl LocalMaster {
     /// Loads the masters, in the order in which they were added.
     pub(crate) fn load_all(places: &Places) -> Outcome<Vec<LocalMaster>> {
-        let path = places.masters_file();
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(Failure::file("read", &path, &error)),
-        };
-        match serde_json::from_slice(&bytes).map_err(|error| broken(&path, &error))? {
-            Content { schema, masters } if schema == SCHEMA => Ok(masters),
-            Content { schema, .. } => Err(broken(&path, &format!("the schema is {schema}"))),
-        }
+        let content = read_json(&places.masters_file(), SCHEMA, |it: &Content| &it.schema)?;
+        Ok(content.map(|it| it.masters).unwrap_or_default())
     }
 
     pub(crate) fn save_all(

@@ -52,6 +52,11 @@ impl Places {
         self.state_dir.join("masters.json")
     }
 
+    /// The file that lists the other users that the nodes serve.
+    pub(crate) fn users_file(&self) -> PathBuf {
+        self.state_dir.join("users.json")
+    }
+
     pub(crate) fn master_log(&self, name: &str) -> PathBuf {
         self.state_dir.join("logs/masters").join(format!("{name}.log"))
     }

@@ -14,6 +14,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use holdfast_node::store::Identity;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::places::Places;
@@ -147,17 +149,7 @@ impl LocalCluster {
 
     /// Loads the cluster from its file, or returns `None` if there is no file.
     pub(crate) fn load(places: &Places) -> Outcome<Option<Self>> {
-        let path = places.state_file();
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Failure::file("read", &path, &error)),
-        };
-        let cluster: Self = serde_json::from_str(&text).map_err(|error| broken(&path, &error))?;
-        if cluster.schema != SCHEMA {
-            return Err(broken(&path, &format!("the schema is {}", cluster.schema)));
-        }
-        Ok(Some(cluster))
+        read_json(&places.state_file(), SCHEMA, |cluster: &Self| &cluster.schema)
     }
 
     /// Loads the cluster from its file, and fails if there is no file.
@@ -188,6 +180,21 @@ impl LocalCluster {
     /// Returns whether the proxy process between the nodes is running.
     pub(crate) fn network_runs(&self) -> bool {
         self.network.as_ref().is_some_and(|process| process.state() != ProcessState::Stopped)
+    }
+
+    /// The cluster that the running nodes belong to, or else most of the directories. `None` if no node has data.
+    pub(crate) fn id(&self) -> Option<String> {
+        let read = |node: &LocalNode| Identity::read(&node.data_dir).ok()??.cluster();
+        let stored = Vec::from_iter(self.nodes.iter().filter_map(|it| Some((it, read(it)?))));
+        let weight = |(node, id): &&(&LocalNode, String)| {
+            (node.pid().is_some(), stored.iter().filter(|(_, other)| other == id).count())
+        };
+        stored.iter().rev().max_by_key(weight).map(|(_, id)| id.clone())
+    }
+
+    /// Whether no node has a process.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.nodes.iter().all(|node| node.pid().is_none())
     }
 
     /// The client endpoints of all nodes, including stopped ones.
@@ -273,6 +280,24 @@ fn is_absent_or_empty(dir: &Path) -> bool {
     }
 }
 
+/// Reads a file in the cluster's state directory; `None` if it does not exist. Refuses any other schema.
+pub(super) fn read_json<T: DeserializeOwned>(
+    path: &Path,
+    schema: &str,
+    schema_of: impl Fn(&T) -> &str,
+) -> Outcome<Option<T>> {
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Failure::file("read", path, &error)),
+    };
+    let content = serde_json::from_slice(&bytes).map_err(|error| broken(path, &error))?;
+    match schema_of(&content) {
+        found if found == schema => Ok(Some(content)),
+        found => Err(broken(path, &format!("the schema is {found}"))),
+    }
+}
+
 /// Replaces a file in the cluster's state directory.
 pub(super) fn write_json(places: &Places, path: &Path, content: &impl Serialize) -> Outcome<()> {
     let write = || replace_file(&places.state_dir, path, &serde_json::to_vec_pretty(content)?);
@@ -288,7 +313,7 @@ fn replace_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-pub(super) fn broken(path: &Path, why: &dyn std::fmt::Display) -> Failure {
+fn broken(path: &Path, why: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::BadData, format!("cannot use the state file {}", path.display()))
         .cause(why.to_string())
         .help("move it away; processes that still run then have to be stopped by their pid")

@@ -163,12 +163,13 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let probe = Probe::new(&endpoints);
     let mut answers = probe.answering().await;
     if let Some(refusal) = probe.refusal() {
-        return Err(Failure::new(
-            Code::Unauthenticated,
-            "a node is running, and the cluster may still work",
-        )
-        .cause(refusal.to_string())
-        .help("name any credential of the cluster with --credential, or stop that node"));
+        let (code, way_in) = match refusal.reason() {
+            Some("FOREIGN_USER") => (Code::ForeignUser, "run this command as root"),
+            _ => (Code::Unauthenticated, "name any credential of the cluster with --credential"),
+        };
+        return Err(Failure::new(code, "a node is running, and the cluster may still work")
+            .cause(refusal.to_string())
+            .help(format!("{way_in}, or stop that node")));
     }
     let mut clusters = answers.iter().map(|status| &status.header.cluster_id);
     if let Some(new) = clusters.find(|cluster| best.is_replaced_by(cluster)) {

@@ -5,8 +5,9 @@
 //! (RFC 6265, section 8.5), so an unrestricted cookie would reach every server on this host. The cookie is therefore
 //! restricted to the secret path, which the other servers do not know.
 //!
-//! Invariant: a login link on a browser's command line expires after [`ARGUMENT_LIFE`]. The life is short because other
-//! users can read a process's arguments.
+//! Invariant: other users can read a process's arguments, so a login link on a browser's command line does not work for
+//! them. It also expires after [`ARGUMENT_LIFE`], because the kernel may not tell who calls. The printed link works for
+//! every user, such as the one of an SSH tunnel.
 
 use std::time::{Duration, Instant};
 
@@ -59,6 +60,10 @@ impl Access {
         let cookie = format!("{}; Path={}; HttpOnly; SameSite=Lax", self.cookie, self.path);
         (printed.is_some() || passed.is_some_and(|(_, end)| now <= end))
             .then(|| Pass { path: self.path.clone(), cookie })
+    }
+
+    pub(super) fn is_browser_link(&self, path: &str) -> bool {
+        self.browser.as_ref().is_some_and(|(link, _)| is_secret(path.as_bytes(), link))
     }
 
     pub(super) fn is_page(&self, path: &str) -> bool {

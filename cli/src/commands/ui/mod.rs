@@ -21,6 +21,7 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use clap::Args;
 use holdfast_node::guard::{self, Guard};
+use holdfast_node::{ForeignUser, Users};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -28,6 +29,7 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::cluster::{ClusterArgs, endpoints};
+use crate::files::destination::make_stdout_private;
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::system::environment;
 use access::Access;
@@ -62,6 +64,7 @@ struct Proxy {
     /// The URL query string with which the browser first opens the status page.
     first_query: String,
     guard: Guard,
+    users: Users,
     access: Mutex<Access>,
     nodes: Nodes,
     output: Output,
@@ -76,10 +79,12 @@ pub(crate) async fn run(args: &UiArgs, output: Output) -> Outcome<Exit> {
         port,
         first_query: namespace.map(|it| format!("?namespace={}", encoded(it))).unwrap_or_default(),
         guard: Guard::local(),
+        users: Users::new(&[])?,
         access: Mutex::new(Access::new()),
         nodes: Nodes::find(endpoints).await?,
         output,
     });
+    make_stdout_private()?;
     proxy.print_link("The status page is at this link, which works once. Ctrl-C stops serving it.");
     let browsers = if args.no_open { Vec::new() } else { browser::commands(environment::text) };
     if !browsers.is_empty() {
@@ -119,10 +124,15 @@ async fn accept(listener: &TcpListener, proxy: &Arc<Proxy>) -> Infallible {
 }
 
 async fn serve(proxy: Arc<Proxy>, stream: TcpStream) {
+    let user = proxy.users.foreign(&stream);
+    let is_foreign = matches!(user, Ok(Some(ForeignUser::Id(_) | ForeignUser::Unmapped)));
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         let proxy = Arc::clone(&proxy);
         async move {
             let mut response = match proxy.guard.check(&request) {
+                Ok(()) if is_foreign && proxy.access().is_browser_link(request.uri().path()) => {
+                    proxy.refuse(NEEDS_LINK)
+                }
                 Ok(()) => proxy.answer(request.into_parts().0).await,
                 Err(refused) => refused.response(),
             };

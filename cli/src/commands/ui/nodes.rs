@@ -14,6 +14,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::Response;
+use holdfast_client::ClientConfig;
 use holdfast_proto::names;
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::tls::{self, Transport};
@@ -23,7 +24,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::{Probe, credential, status};
+use crate::cluster::local::chosen;
+use crate::cluster::{Probe, connect, credential, status};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::human;
 
@@ -56,7 +58,9 @@ impl Nodes {
     /// Lists the `named` endpoints and the other members of their cluster. Fails if no node serves the page now.
     pub(super) async fn find(named: Vec<String>) -> Outcome<Nodes> {
         let nodes = Nodes { order: Mutex::new(named.clone()), named };
-        nodes.add_members().await;
+        if let Some(refusal) = nodes.add_members().await {
+            return Err(connect::failure(&refusal));
+        }
         let Err(misses) = nodes.page(None).await else { return Ok(nodes) };
         if misses.0.iter().any(|(_, miss)| matches!(miss, Miss::Old)) {
             return Err(Failure::new(Code::Refused, "no node that answers has a status page")
@@ -111,11 +115,14 @@ impl Nodes {
 
     /// Adds each member's endpoint to the list, provided that the node there answers with our cluster id. If we reach
     /// the cluster through a tunnel, a member's endpoint may lead to a different cluster.
-    async fn add_members(&self) {
+    ///
+    /// If no node answers and one has refused this caller, returns that refusal.
+    async fn add_members(&self) -> Option<holdfast_client::Error> {
         let known = self.order().clone();
-        let seen = Probe::new(&known).all(NEXT_AFTER).await;
+        let probe = Probe::new(&known);
+        let seen = probe.all(NEXT_AFTER).await;
         let Some(ours) = known.iter().find_map(|known| seen.get(known)?.as_ref().ok()) else {
-            return;
+            return probe.refusal().cloned();
         };
         let is_member =
             |endpoint: &String| ours.members.iter().any(|it| it.client_endpoint == *endpoint);
@@ -128,6 +135,7 @@ impl Nodes {
                 order.push(endpoint.clone());
             }
         }
+        None
     }
 
     fn order(&self) -> MutexGuard<'_, Vec<String>> {
@@ -146,7 +154,7 @@ impl fmt::Display for Misses {
 }
 
 async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
-    let answer = timeout(ANSWER_MAX, get(endpoint, target)).await;
+    let answer = timeout(ANSWER_MAX, get_own(endpoint, target)).await;
     let answer =
         answer.map_err(|_| Miss::Other(format!("no answer within {}", human(ANSWER_MAX))))?;
     let (head, body) = answer.map_err(|error| Miss::Other(error.to_string()))?.into_parts();
@@ -169,6 +177,18 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
             .extend(head.headers.get(&name).map(|value| (name.clone(), value.clone())));
     }
     Ok(page)
+}
+
+/// Like [`get`], but fails if another cluster has taken the port of a local cluster's node.
+async fn get_own(
+    endpoint: &str,
+    target: &str,
+) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+    if chosen::id().is_some() {
+        let cluster = credential::client(ClientConfig::new([endpoint])).cluster();
+        chosen::check(&cluster.status(endpoint).await?.header.cluster_id)?;
+    }
+    get(endpoint, target).await
 }
 
 /// Makes one request on a new connection, so that a broken connection is never reused.

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::ready::Startup;
-use super::spawn::{Start, Started, spawn};
+use super::spawn::{Start, Started, allow_user_flag, spawn};
 use super::survey::{Standing, Survey};
 use super::{network, nodes, ports};
 use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState};
@@ -51,11 +51,12 @@ impl Launch<'_> {
     ) -> Outcome<()> {
         network::ensure(self.places, cluster, lock).await?;
         let (survey, links) = (Survey::of(cluster.clone()), cluster.links);
+        let allow_user = allow_user_flag(self.places, cluster)?;
         for node in &survey.cluster.nodes {
             if node.state() == ProcessState::Stopped && is_due(&survey, node) {
                 survey.require_data(self.places, std::slice::from_ref(node))?;
                 let (start, node) = (survey.start_of(node), cluster.node_mut(node.id)?);
-                self.started.push(spawn(node, &start, links)?);
+                self.started.push(spawn(node, &start, links, allow_user.as_deref())?);
                 node.joined |= start == Start::Form;
                 cluster.save(self.places, lock)?;
             }

@@ -6,14 +6,16 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::network::behind;
 use super::ports;
-use crate::cluster::local::{Links, LocalNode, ProcessId};
+use crate::cluster::local::{Links, LocalCluster, LocalNode, Places, ProcessId, users_file};
+use crate::files::destination::make_private;
 use crate::output::{Code, Failure, Outcome};
-use crate::system::program;
+use crate::system::{environment, program};
 
 /// Environment variables that configure one particular node. A local node must not inherit them.
 const ENV_OF_ONE_NODE: &[&str] = &[
@@ -54,18 +56,39 @@ pub(crate) enum Start {
 }
 
 /// Starts a node, and records its process in `node`.
-pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcome<Started> {
+pub(crate) fn spawn(
+    node: &mut LocalNode,
+    start: &Start,
+    links: Links,
+    allow_user: Option<&str>,
+) -> Outcome<Started> {
     if *start == Start::Form {
         form(node)?;
     }
     let mut command = Command::new(program::binary()?);
-    command.args(arguments(node, start, links)?);
+    command.args(arguments(node, start, links)?).args(allow_user);
     for name in ENV_OF_ONE_NODE {
         command.env_remove(name);
     }
     let started = Started::spawn(command.current_dir("/"), node.name(), &node.log)?;
     node.process = started.process();
     Ok(started)
+}
+
+/// The flag `--allow-user` for the cluster's nodes and its proxy, if they serve other users.
+pub(super) fn allow_user_flag(places: &Places, cluster: &LocalCluster) -> Outcome<Option<String>> {
+    let mut users = users_file::load(places)?;
+    if users.is_empty() {
+        let named = environment::text("HOLDFAST_ALLOW_USER");
+        users = crate::cluster::endpoints::split(named.as_slice());
+    }
+    if rustix::process::geteuid().is_root() {
+        // Root's node acts as the owner of its directory, also when it calls the proxy and the other nodes.
+        let found = cluster.nodes.iter().filter_map(|node| node.data_dir.metadata().ok());
+        users.extend(found.filter(|dir| dir.uid() != 0).map(|dir| dir.uid().to_string()));
+        users.dedup();
+    }
+    Ok((!users.is_empty()).then(|| format!("--allow-user={}", users.join(","))))
 }
 
 impl Started {
@@ -186,13 +209,14 @@ fn arguments(node: &LocalNode, start: &Start, links: Links) -> Outcome<Vec<Strin
     Ok(arguments)
 }
 
-/// Opens a log for appending. Also returns the log's current length.
-fn open_log(path: &Path) -> Outcome<(File, u64)> {
+/// Opens a log for appending, and makes it private: a master's command may print anything. Also returns its length.
+pub(super) fn open_log(path: &Path) -> Outcome<(File, u64)> {
     let open = || -> io::Result<(File, u64)> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
-        let file = File::options().create(true).append(true).open(path)?;
+        let file = File::options().create(true).append(true).mode(0o600).open(path)?;
+        make_private(&file)?;
         let begin = file.metadata()?.len();
         Ok((file, begin))
     };

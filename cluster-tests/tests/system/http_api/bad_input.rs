@@ -148,10 +148,12 @@ fn web_sites(caller: &Caller) -> anyhow::Result<()> {
             let answer = caller.ask(&line.replace("KEY", KEY), &[header], "")?;
             assert_eq!(answer.refusal(403).context(line)?, code, "{line} {header}");
         }
-        let page = caller.ask("GET /", &[header], "")?;
-        ensure!(page.status == 403 && page.body.contains(code), "{header}: {page:?}");
-        page.is_protected()?;
-        for path in ["/livez", "/readyz", "/metrics"] {
+        for line in ["GET /", "GET /metrics"] {
+            let page = caller.ask(line, &[header], "")?;
+            ensure!(page.status == 403 && page.body.contains(code), "{header}: {page:?}");
+            page.is_protected()?;
+        }
+        for path in ["/livez", "/readyz"] {
             assert_eq!(caller.ask(&format!("GET {path}"), &[header], "")?.status, 200, "{path}");
         }
     }

@@ -107,7 +107,7 @@ fn plain(endpoint: &str) -> Caller {
 /// The method and path of every route, and of some paths without one.
 fn all_lines() -> anyhow::Result<Vec<String>> {
     let routes = routes()?.into_iter().map(|(method, path)| format!("{method} {path}"));
-    let others = ["GET /", "GET /unknown", "GET /metrics/"].map(str::to_owned);
+    let others = ["GET /", "GET /unknown", "GET /metrics", "GET /metrics/"].map(str::to_owned);
     Ok(routes.chain(others).chain(calls()?).collect())
 }
 

@@ -10,7 +10,9 @@ use crate::quick::commands::transcripts::check;
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/masters");
 
 async fn run(name: &str, env: &[(&str, &str)]) -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, Options::default()).await?;
+    // Some masters run as another user.
+    let options = Options { args: vec!["--allow-user=all".to_owned()], ..Options::default() };
+    let cluster = Cluster::start(1, options).await?;
     let node = cluster.endpoint(0);
     let env = [env, &[("HERE", HERE), ("HOLDFAST_ENDPOINTS", &node), ("NODE", &node)]].concat();
     check(&Path::new(HERE).join(name), &env)?;

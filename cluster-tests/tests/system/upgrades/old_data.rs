@@ -187,7 +187,9 @@ impl Node {
         let ports = ports::reserve(2)?;
         let flags = [how, "--advertise-client", NOWHERE, "--advertise-peer", NOWHERE];
         let (endpoint, args) = (ports[0].address(), serve_args(&dir.join("data"), &ports, &flags));
-        let mut process = NodeProcess::new(args, Vec::new(), &dir.join("log"))?;
+        // An emulated node cannot look its callers up. Older releases ignore the variable.
+        let env = vec![("HOLDFAST_ALLOW_USER".to_owned(), "all".to_owned())];
+        let mut process = NodeProcess::new(args, env, &dir.join("log"))?;
         process.set_program(program.to_owned());
         process.start()?;
         let node = Node { process, endpoint, _ports: ports };

@@ -101,7 +101,7 @@ fn reason(status: &Status) -> &'static str {
 
 /// Whether a path is a health probe. Container runtimes and load balancers probe without a credential, and often
 /// without TLS.
-fn is_probe(path: &str) -> bool {
+pub(crate) fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz") || path.starts_with("/grpc.health.v1.Health/")
 }
 

@@ -12,5 +12,5 @@ pub(crate) mod caller;
 pub(crate) mod guard;
 pub(crate) mod link;
 pub(crate) mod own_cluster;
-pub(super) mod peers;
+pub(crate) mod peers;
 pub(crate) mod rules;

@@ -15,7 +15,7 @@ use crate::security::audit;
 use crate::store::Network;
 
 /// The only call open to unauthenticated callers.
-const HELLO: &str = "/holdfast.peer.v1.Peer/Hello";
+pub(crate) const HELLO: &str = "/holdfast.peer.v1.Peer/Hello";
 
 /// A caller that has not proved that it is a member. This value is stored in the extensions of the `Hello` request.
 #[derive(Clone)]

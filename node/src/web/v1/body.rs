@@ -131,7 +131,7 @@ mod tests {
 
     async fn length(body: Body, time: Duration) -> std::result::Result<usize, String> {
         let budget = Budget::new(None);
-        let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain);
+        let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain, None);
         let read =
             Incoming::new(body, link, runtime::now() + time).read(&HeaderMap::new(), &budget).await;
         read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_owned())

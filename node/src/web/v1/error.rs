@@ -141,8 +141,8 @@ impl IntoResponse for Error {
 }
 
 impl From<Refused> for Error {
-    fn from(Refused { code, cause, help }: Refused) -> Error {
-        let reason = code.to_uppercase().replace('-', "_");
+    fn from(refused: Refused) -> Error {
+        let (reason, Refused { code, cause, help }) = (refused.reason(), refused);
         Error::new(Refused::STATUS, (code, &reason), cause, &help)
     }
 }

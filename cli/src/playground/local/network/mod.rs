@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use holdfast_network::{Route, Rules, host_of};
 use rustix::process::Signal;
 
+use super::spawn::allow_user_flag;
 use crate::cluster::local::{
     Links, LocalCluster, LocalNode, Lock, Places, ProcessId, ProcessState,
 };
@@ -47,7 +48,7 @@ pub(crate) async fn ensure(
     }
     let routes = cluster.nodes.iter().map(route).collect::<Outcome<Vec<_>>>()?;
     if !cluster.network_runs() {
-        let process = process::spawn(places)?;
+        let process = process::spawn(places, allow_user_flag(places, cluster)?.as_deref())?;
         cluster.network = Some(process.clone());
         cluster.save(places, lock)?;
         until_it_answers(places, &process).await?;

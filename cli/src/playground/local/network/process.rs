@@ -1,43 +1,56 @@
 //! The proxy process between a local cluster's nodes. Like a node, it outlives the command that starts it.
+//!
+//! A node sees the proxy's user in place of the caller's. So the proxy refuses the users that the nodes refuse.
 
-use std::fs::{self, File};
-use std::io;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
 
 use clap::Args;
 use holdfast_network::Network;
-use tokio::net::UnixListener;
+use holdfast_node::guard::Refused;
+use holdfast_node::{ForeignUser, Users};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use tokio::net::{TcpStream, UnixListener};
 
 use super::control;
 use crate::cluster::local::{Places, ProcessId};
 use crate::output::{Exit, Failure, Outcome};
-use crate::playground::local::spawn::withhold_descriptors;
+use crate::playground::local::spawn::{open_log, withhold_descriptors};
 use crate::system::program;
+
+/// How long a refused caller keeps its connection, to get the error. The proxy has only a few hundred connections.
+const REFUSED_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(crate) struct NetworkArgs {
     /// The state directory of the cluster
     #[arg(long)]
     pub(crate) state_dir: PathBuf,
+    /// The users to relay for, besides this one and root
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) allow_user: Vec<String>,
 }
 
 /// Starts the network process, without waiting for it to answer.
-pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
+pub(super) fn spawn(places: &Places, allow_user: Option<&str>) -> Outcome<ProcessId> {
     let path = places.network_log();
-    let open = || -> io::Result<(File, File)> {
-        if let Some(dir) = path.parent() {
-            fs::create_dir_all(dir)?;
-        }
-        let log = File::create(&path)?;
-        Ok((log.try_clone()?, log))
-    };
-    let (out, err) = open().map_err(|error| Failure::file("open", &path, &error))?;
+    let (err, _) = open_log(&path)?;
+    let out = err.set_len(0).and_then(|()| err.try_clone());
+    let out = out.map_err(|error| Failure::file("open", &path, &error))?;
     let binary = program::binary()?;
     withhold_descriptors();
     let child = Command::new(&binary)
         .args(["__network", "--state-dir"])
         .arg(&places.state_dir)
+        .args(allow_user)
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(err)
@@ -55,7 +68,9 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
     let _leads = rustix::process::setsid();
     let places = Places { state_dir: args.state_dir.clone(), ..Places::under(&args.state_dir) };
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
-    let network = Network::start().map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
+    let users = Arc::new(Users::new(&args.allow_user)?);
+    let network = Network::admitting(move |caller| Box::pin(admit(Arc::clone(&users), caller)));
+    let network = network.map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
     let (path, _dir) = control::socket(&places).map_err(unable)?;
     // A killed proxy may have left its socket behind, so remove the socket. It cannot belong to a proxy that is
     // starting now, because our parent process holds the cluster's lock.
@@ -75,4 +90,26 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
             eprintln!("network: {error}");
         }
     }
+}
+
+async fn admit(users: Arc<Users>, caller: TcpStream) -> Option<TcpStream> {
+    match users.foreign(&caller) {
+        Ok(None) => return Some(caller),
+        Ok(Some(user)) => refuse(user, caller).await,
+        // The caller has reset its connection.
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => {}
+        Err(error) => eprintln!("network: cannot look up a caller's user: {error}"),
+    }
+    None
+}
+
+/// Answers each request as a node would.
+async fn refuse(user: ForeignUser, caller: TcpStream) {
+    let service = service_fn(move |request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(Refused::of_user(user).await.response_to(request.headers()))
+    });
+    let server = auto::Builder::new(TokioExecutor::new());
+    let served = server.serve_connection(TokioIo::new(caller), service);
+    // A caller that disconnects or stays too long is not an error.
+    let _gone = tokio::time::timeout(REFUSED_MAX, served).await;
 }

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_node::Users;
 
+use crate::cluster::endpoints;
 use crate::cluster::local::{
-    Links, LocalCluster, LocalName, LocalNameArgs, LocalNode, Places, ProcessState,
+    Links, LocalCluster, LocalName, LocalNameArgs, LocalNode, Places, ProcessState, users_file,
 };
 use crate::files::dirs;
 use crate::output::{Code, Failure, Outcome, shell};
@@ -40,6 +42,9 @@ pub(crate) struct UpArgs {
     /// Connect the nodes directly, without the proxy that the partition and slow commands need
     #[arg(long)]
     pub(crate) direct: bool,
+    /// Other users of this machine that may use the cluster until it is down, or all [default: only you and root]
+    #[arg(long, env = "HOLDFAST_ALLOW_USER", value_delimiter = ',', value_name = "NAME,…")]
+    pub(crate) allow_user: Vec<String>,
     /// How long to wait for the cluster to be ready
     #[arg(long, default_value = "30s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
@@ -58,6 +63,7 @@ impl UpArgs {
             base_port: Some(0),
             data_dir: None,
             direct: true,
+            allow_user: Vec::new(),
             timeout: timeout.unwrap_or(PATIENCE),
             is_timeout_fixed: timeout.is_none(),
         }
@@ -90,6 +96,31 @@ pub(super) fn cluster_to_start(
     }
     require_ports(&survey.cluster)?;
     Ok(survey)
+}
+
+/// Returns the other users that the cluster is to serve. While any of its processes runs, they stay as they are.
+pub(super) fn users_to_allow(
+    places: &Places,
+    cluster: &LocalCluster,
+    args: &UpArgs,
+) -> Outcome<Vec<String>> {
+    let mut named = endpoints::split(&args.allow_user);
+    Users::new(&named)?;
+    named.sort();
+    let is_stopped = |node: &LocalNode| node.state() == ProcessState::Stopped;
+    if cluster.nodes.iter().all(is_stopped) && !cluster.network_runs() {
+        return Ok(named);
+    }
+    let present = users_file::load(places)?;
+    if named.is_empty() || named == present {
+        return Ok(present);
+    }
+    let (name, flag) = (&places.name, places.name_flag());
+    Err(Failure::new(
+        Code::ClusterExists,
+        format!("the local cluster {name} runs with another --allow-user"),
+    )
+    .help(format!("stop it with holdfast down{flag}, and repeat this command")))
 }
 
 /// The error for a node's data directory in place of a directory of nodes.

@@ -19,7 +19,7 @@ use super::report::{NodeLine, Report};
 use super::survey::{Standing, Survey};
 use super::{control, masters, network};
 use crate::cluster::Probe;
-use crate::cluster::local::{LocalCluster, LocalMaster, LocalNode, Lock, Places};
+use crate::cluster::local::{LocalCluster, LocalMaster, LocalNode, Lock, Places, users_file};
 use crate::cluster::probe::{self, NodeStatus};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, shell};
 use crate::system::noting_interruption;
@@ -51,6 +51,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     let known = LocalCluster::load(places)?;
     let is_new = known.is_none();
     let survey = args::cluster_to_start(places, known, args)?;
+    users_file::save(places, args::users_to_allow(places, &survey.cluster, args)?, &lock)?;
     announce(&survey, output);
     let mut cluster = survey.cluster.clone();
     cluster.save(places, &lock)?;

@@ -23,6 +23,7 @@ use crate::raft::roster::Roster;
 use crate::request::budget::Budget;
 use crate::runtime::{self, Instant, locked};
 use crate::security::tokens;
+use crate::security::users::ForeignUser;
 
 /// Maximum number of watches on one connection.
 pub(crate) const WATCHES_MAX: usize = 1024;
@@ -33,6 +34,8 @@ const STRANGER_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
+    /// Set if the node checked its callers' users when it accepted the connection, and does not serve this one.
+    pub(crate) foreign_user: Option<ForeignUser>,
     pub(super) calls: calls::Calls,
     pub(crate) heads: heads::Heads,
     /// One permit for each watch that may still be opened.
@@ -141,13 +144,19 @@ impl Links {
         Links { open: Arc::default(), budget: budget.clone() }
     }
 
-    pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
+    pub(crate) fn open(
+        &self,
+        remote: SocketAddr,
+        proof: Proof,
+        foreign_user: Option<ForeignUser>,
+    ) -> Arc<Link> {
         let (calls, heads) = (calls::Calls::new(&self.budget), heads::Heads::new(&self.budget));
         let ((until, passes, is_cut, task), since) = (Default::default(), runtime::now());
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let link = Arc::new(Link {
             remote,
             proof,
+            foreign_user,
             calls,
             heads,
             watches,
