@@ -261,7 +261,7 @@ impl Id {
                 (id, Counter::Masters, masters::record(view, namespace, id)?.is_some())
             }
         };
-        Ok(!exists && id.cast_unsigned() <= counter.get(view)?)
+        Ok(!exists && (1..=counter.get(view)?).contains(&id.cast_unsigned()))
     }
 
     /// The refusal of a call with this id after its removal.

@@ -1,7 +1,6 @@
 //! The context of a client's call, with the helpers that all services use for deadlines, reads and writes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use holdfast_machine::{
     Command, Fault, Origin, Reply, Request, Response, State, changesources, claimed, fenced, level,
@@ -16,15 +15,12 @@ use super::access::link::Link;
 use super::connector::{ConnectorCommand, ConnectorReply};
 use super::header;
 use crate::request::node::Node;
-use crate::request::read::ReadFailed;
-use crate::runtime::{self, Instant};
+use crate::runtime::Instant;
 
 /// The default namespace.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 /// Maximum response size of a call in a `Pipeline` stream, in bytes. It allows several values of maximum length.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How long the lookup of a known name waits for a quorum, on a node that hears no leader.
-const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 /// The first field of every response.
@@ -84,29 +80,17 @@ impl Call {
 
     /// Looks up the id of a name that this node knows; `None` if it does not, or if the name has been removed.
     ///
-    /// The lookup is a read, because another node may have removed the name. Releases without removal answered it
-    /// without a quorum. For their programs this node still does, if there is no leader.
+    /// The lookup is a linearizable read, because another node may have removed the name. An unknown name costs no read,
+    /// because the caller then creates it with a write.
     pub(super) async fn known_id(
         &self,
-        options: Option<v1::ReadOptions>,
         find: impl Fn(&State) -> Result<Option<i64>, Fault>,
     ) -> Result<Option<(i64, Header)>> {
         let node = &self.node;
         if node.checked(find(&node.applied.state()))?.is_none() {
             return Ok(None);
         }
-        let (now, deadline, local) =
-            (runtime::now(), self.deadline(), options.unwrap_or_default().local);
-        let wait = (deadline.saturating_duration_since(now) / 2).min(LOOKUP_WAIT_MAX);
-        let mut read = node.read(local, now + wait).await;
-        if matches!(read, Err(ReadFailed::NoLeader)) && node.is_in_touch(wait) {
-            // There is a leader, so this node may only be slow to apply a removal.
-            read = node.read(local, deadline).await;
-        }
-        let state = match read {
-            Err(ReadFailed::NoLeader) => node.applied.state(),
-            read => read.map_err(|failed| node.read_failed(failed))?,
-        };
+        let state = self.read(None).await?;
         Ok(node.checked(find(&state))?.map(|id| (id, self.header(&state))))
     }
 

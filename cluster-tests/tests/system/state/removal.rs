@@ -155,16 +155,7 @@ async fn a_node_that_lags_knows_no_removed_id() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, options).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let (client, behind) = (cluster.client_only(leader), cluster.client_only(follower).state());
-    let first = client.state().get_object_id("first", "Test").await?;
     let object = behind.get_object_id("job", "Test").await?;
-    client.removal().remove_object(first).await?;
-    cluster.written_everywhere().await?;
-
-    // Programs for older releases rely on this lookup without a quorum, whatever others remove.
-    cluster.partition(&[follower]);
-    ensure!(behind.find_object_id("job", "Test").await? == Some(object));
-    ensure!(behind.get_object_id("job", "Test").await? == object);
-    cluster.heal();
     cluster.written_everywhere().await?;
 
     let channel = connect(&cluster.endpoint(follower)).await?;
@@ -186,5 +177,49 @@ async fn a_node_that_lags_knows_no_removed_id() -> anyhow::Result<()> {
     // On a very slow machine, the node may lose touch with the leader first.
     ensure!(matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unavailable), "{status}");
     cluster.heal();
+    cluster.finish().await
+}
+
+/// A node without a leader must not give out the ids that it knows: their names may have new ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_calls_nothing_absent() -> anyhow::Result<()> {
+    let options = Options { network: true, hide_endpoints: true, ..Options::default() };
+    let cluster = Cluster::start(3, options).await?;
+    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+    let (client, behind) = (cluster.client_only(leader), cluster.client_only(follower));
+    let old = behind.state().get_object_id("job", "cli").await?;
+    behind.masters().find_id("alpha").await?;
+    behind.change_sources().find_id("git").await?;
+    cluster.written_everywhere().await?;
+    cluster.partition(&[follower]);
+    client.removal().remove_object(old).await?;
+    client.state().object("job", "cli").set("key", &7).await?;
+
+    let lookups = async {
+        let local = behind.with_local_reads().state().find_object_id("job", "cli").await?;
+        ensure!(local == Some(old), "a local read needs no leader");
+        let hurried = behind.with_timeout(millis(2_000));
+        let (state, masters, sources) =
+            (hurried.state(), hurried.masters(), hurried.change_sources());
+        let found = tokio::join!(
+            state.find_object_id("job", "cli"),
+            state.get_object_id("job", "cli"),
+            masters.find_id("alpha"),
+            sources.find_id("git"),
+        );
+        ensure!(matches!(found, (Err(_), Err(_), Err(_), Err(_))), "{found:?}");
+        Ok(())
+    };
+    let get = format!("state get job key --endpoints {}", cluster.endpoint(follower));
+    let (value, looked_up) = tokio::task::block_in_place(|| {
+        std::thread::scope(|scope| {
+            let getting = scope.spawn(|| cluster.ok(&get));
+            let looked_up = tokio::runtime::Handle::current().block_on(lookups);
+            cluster.heal();
+            (getting.join().expect("the command does not panic"), looked_up)
+        })
+    });
+    ensure!(value?.trim() == "7");
+    looked_up?;
     cluster.finish().await
 }

@@ -11,7 +11,7 @@ pub(super) async fn find_change_source_id(
     request: v1::FindChangeSourceIdRequest,
 ) -> Result<v1::FindChangeSourceIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    let known = call.known_id(None, |state| changesources::find(state, &namespace, &name));
+    let known = call.known_id(|state| changesources::find(state, &namespace, &name));
     if let Some((changesource_id, header)) = known.await? {
         return Ok(v1::FindChangeSourceIdResponse { header, changesource_id });
     }

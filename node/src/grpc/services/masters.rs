@@ -19,7 +19,7 @@ pub(super) async fn find_master_id(
     request: v1::FindMasterIdRequest,
 ) -> Result<v1::FindMasterIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    let known = call.known_id(None, |state| masters::find(state, &namespace, &name));
+    let known = call.known_id(|state| masters::find(state, &namespace, &name));
     if let Some((master_id, header)) = known.await? {
         return Ok(v1::FindMasterIdResponse { header, master_id });
     }

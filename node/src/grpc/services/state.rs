@@ -21,14 +21,14 @@ pub(super) async fn get_object_id(
     let v1::GetObjectIdRequest { name, class_name, .. } = request;
     let (node, namespace) = (&call.node, namespace(request.namespace));
     let find = |state: &State| values::object_id(state, &namespace, &name, &class_name);
-    if let Some((object_id, header)) = call.known_id(request.read, find).await? {
-        return Ok(v1::GetObjectIdResponse { header, object_id });
-    }
     if request.only_existing {
         let state = call.read(request.read).await?;
         let unknown = || node.unknown_name(echo(&class_name), echo(&name), state.header().revision);
         let object_id = node.checked(find(&state))?.ok_or_else(unknown)?;
         return Ok(v1::GetObjectIdResponse { header: call.header(&state), object_id });
+    }
+    if let Some((object_id, header)) = call.known_id(find).await? {
+        return Ok(v1::GetObjectIdResponse { header, object_id });
     }
     let command = Command::GetObjectId { namespace, name, class_name };
     let (reply, header) = call.write(request.context, command).await?;
