@@ -1,7 +1,7 @@
 //! Removes objects, change sources, masters and namespaces.
 //!
-//! The cluster never issues a removed id again. A write with it is refused as not found, and a watch that names it
-//! ends with that refusal. The name gets a new id when it is next used.
+//! The cluster never issues a removed id again. A write or a read of values with it is refused as not found, and a
+//! watch that names it ends with that refusal. The name gets a new id when it is next used.
 
 use holdfast_proto::v1 as proto;
 
@@ -77,7 +77,7 @@ impl Removal {
     /// and as `NAME_EMPTY` if `name` is empty.
     pub async fn remove_namespace(&self, name: &str) -> Result<bool, Error> {
         let request = proto::RemoveNamespaceRequest { context: None, namespace: name.to_owned() };
-        Ok(self.client.write(request).await?.is_complete)
+        Ok(self.client.with_unchecked_namespace().write(request).await?.is_complete)
     }
 
     /// Lists the removed objects whose events a watch from this revision can still get, by id. To know the name behind

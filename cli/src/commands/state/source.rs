@@ -11,6 +11,9 @@ use crate::files::export_file::{Head, Number, SCHEMA};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{ObjectName, clock_time};
 
+/// How often a read looks a name up again. Each time takes another removal of the object.
+const LOOKUPS_MAX: u32 = 3;
+
 /// One namespace that can be read.
 pub(super) enum Source {
     Cluster(Box<Connection>),
@@ -69,6 +72,24 @@ impl Source {
             Failure::new(Code::Absent, format!("object {object} does not exist"))
                 .help(format!("list them: holdfast state list{flag}"))
         })
+    }
+
+    /// Calls `read` with the id of an object. If that was removed meanwhile, the name may have a new one.
+    pub(super) async fn by_name<T, F: Future<Output = Outcome<T>>>(
+        &self,
+        object: &ObjectName,
+        read: impl Fn(i64) -> F,
+    ) -> Outcome<(i64, T)> {
+        let (is_gone, mut lookups) = (("reason", "UNKNOWN_OBJECT".to_owned()), 0);
+        loop {
+            let id = self.existing(object).await?;
+            match read(id).await {
+                Err(failure) if failure.fields.contains(&is_gone) && lookups < LOOKUPS_MAX => {
+                    lookups += 1;
+                }
+                done => return done.map(|found| (id, found)),
+            }
+        }
     }
 
     pub(super) async fn value(&self, object: i64, key: &str) -> Outcome<Option<Value>> {

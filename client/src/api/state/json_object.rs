@@ -1,7 +1,7 @@
 //! An object given by name, whose values are JSON.
 //!
 //! The handle keeps the object's id together with the cluster that issued it. It looks the name up again if the id is
-//! refused, and after a miss, because a removed object reads as empty.
+//! refused.
 
 use std::sync::{Arc, Mutex};
 
@@ -142,16 +142,17 @@ impl JsonObject {
     /// The errors of [`State::delete`].
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
         let delete = |state: State, object| async move {
-            Ok(state.delete(object, key).await?.then_some(()))
+            if state.delete(object, key).await? {
+                return Ok(Some(()));
+            }
+            // Only a read tells whether the object is gone.
+            state.get(object, key).await.map(|_| None)
         };
         Ok(self.if_present(delete).await.map_err(Error::before_sending)?.is_some())
     }
 
     async fn read(&self, key: &str) -> Result<Option<(Id, Value)>, Error> {
-        let read = |state: State, object| async move {
-            state.send_get(object, key, false).await.map(Value::found_in)
-        };
-        self.if_present(read).await
+        self.if_present(|state, object| async move { state.get(object, key).await }).await
     }
 
     /// Makes a call that may miss its key, unless the object does not exist.
@@ -159,14 +160,10 @@ impl JsonObject {
         &self,
         call: impl Fn(State, i64) -> F,
     ) -> Result<Option<(Id, T)>, Error> {
-        let (mut known, mut missed, mut lookups) = (self.known(), None, 0);
+        let mut lookups = 0;
         loop {
-            let is_fresh = known.is_none();
-            let id = if is_fresh { self.find().await? } else { known.take() };
-            // Ids are never reused, so the same id confirms the miss.
-            let Some(id) = id.filter(|id| missed.as_ref() != Some(id)) else { return Ok(None) };
+            let Some(id) = self.find().await? else { return Ok(None) };
             match call(self.view(&id), id.object).await {
-                Ok(None) if !is_fresh => missed = Some(id),
                 Err(error) if self.forgets(&error, &mut lookups) => {}
                 done => return Ok(done?.map(|found| (id, found))),
             }
@@ -188,12 +185,12 @@ impl JsonObject {
     }
 
     async fn find(&self) -> Result<Option<Id>, Error> {
+        if let Some(id) = self.known() {
+            return Ok(Some(id));
+        }
         let request = self.state.object_request(&self.name, &self.class_name, true);
         match self.state.client.read(request).await {
-            Err(Error::Refused { code: Code::NotFound, .. }) => {
-                *locked(&self.known) = None;
-                Ok(None)
-            }
+            Err(Error::Refused { code: Code::NotFound, .. }) => Ok(None),
             found => Ok(Some(self.remember(found?))),
         }
     }

@@ -20,7 +20,7 @@ use tonic::Code;
 
 use self::turn_end::TurnEnd;
 use super::fence::{AnyFence, Carried, bad_fence};
-use crate::base::{Cause, Deadline, Error, grouped};
+use crate::base::{Cause, Deadline, Error, Header, grouped};
 use crate::engine::{Client, numbered};
 
 /// Longest value, in bytes (1 MiB).
@@ -129,11 +129,11 @@ impl State {
         }
     }
 
-    /// Returns the value of a key, or `None` if the key or the object does not exist. Linearizable.
-    /// The first read with the id of a [removed](crate::Removal) object logs a warning.
+    /// Returns the value of a key, or `None` if it has none or the id was never issued. Linearizable.
     ///
     /// # Errors
-    /// The common read errors (see `Client`).
+    /// The common read errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object was [removed](crate::Removal):
+    /// look its name up again, because the name may have a new object with this key.
     pub async fn get(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
         self.get_with(object, name, false).await
     }
@@ -141,7 +141,7 @@ impl State {
     /// Like [`State::get`], but reads the answering node's local state, which may be out of date. Needs no quorum.
     ///
     /// # Errors
-    /// The common read errors (see `Client`).
+    /// The same errors as [`State::get`].
     pub async fn get_local(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
         self.get_with(object, name, true).await
     }
@@ -363,30 +363,31 @@ impl State {
         }
     }
 
-    async fn send_get(
-        &self,
-        object: i64,
-        name: &str,
-        local: bool,
-    ) -> Result<proto::GetStateResponse, Error> {
+    async fn get_with(&self, object: i64, name: &str, local: bool) -> Result<Option<Value>, Error> {
         let request = proto::GetStateRequest {
             read: self.client.read_options().or(Some(proto::ReadOptions { local })),
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
         };
-        self.client.read(request).await
-    }
-
-    async fn get_with(&self, object: i64, name: &str, local: bool) -> Result<Option<Value>, Error> {
-        let response = self.send_get(object, name, local).await?;
-        if response.is_object_gone && self.client.note_removed(object) {
-            tracing::warn!(
-                "object {object} was removed, or is not of namespace {}, so it has no values; look its name up again",
-                self.client.namespace()
-            );
+        let response = self.client.read(request).await?;
+        if response.is_object_gone {
+            let namespace = self.client.namespace();
+            return Err(Error::Refused {
+                reason: "UNKNOWN_OBJECT".to_owned(),
+                code: Code::NotFound,
+                message: format!(
+                    "object {object} was removed, or is not of namespace {namespace}; look its name up again"
+                ),
+                fields: [("object_id".to_owned(), object.to_string())].into(),
+                header: response.header.as_ref().map(|it| Box::new(Header::from(it))),
+            });
         }
-        Ok(Value::found_in(response))
+        Ok(response.found.then(|| Value {
+            bytes: response.value,
+            mod_revision: response.mod_revision,
+            revision: response.header.map_or(0, |header| header.revision),
+        }))
     }
 
     async fn set_with(
@@ -462,16 +463,6 @@ impl State {
             fence: carried.fence.clone(),
         };
         Ok(self.client.write_fenced(&carried, request).await?.deleted)
-    }
-}
-
-impl Value {
-    fn found_in(response: proto::GetStateResponse) -> Option<Value> {
-        response.found.then(|| Value {
-            bytes: response.value,
-            mod_revision: response.mod_revision,
-            revision: response.header.map_or(0, |header| header.revision),
-        })
     }
 }
 

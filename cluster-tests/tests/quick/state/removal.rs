@@ -49,6 +49,23 @@ async fn a_watch_sees_each_value_deleted_and_then_ends() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_get_with_a_removed_id_is_refused() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let (client, state) = (cluster.client(), cluster.client().state());
+    let old = state.get_object_id("job", "Test").await?;
+    ensure!(state.get(old, "key").await?.is_none());
+    client.removal().remove_object(old).await?;
+    state.object("job", "Test").set("key", &1).await?;
+
+    let refused = state.get(old, "key").await.err().context("the key was called absent")?;
+    ensure!(refused.reason() == Some("UNKNOWN_OBJECT"), "{refused}");
+    for never_issued in [0, -1, i64::MAX] {
+        ensure!(state.get(never_issued, "key").await?.is_none(), "{never_issued}");
+    }
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_namespace_ends_watches_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::shared().await?;
     let (client, namespace) = (cluster.client(), cluster.namespace());
