@@ -12,17 +12,14 @@ use crate::commands::{
     changesource, clients, config, doctor, form, guarded, init, join, lock, master, members,
     namespace, object, state, status, stm, trust, ui, watch,
 };
-use crate::output::{Exit, Outcome, Output, client_warnings};
+use crate::output::{Exit, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, masters, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
 use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
-    empty_namespace::check(command, matches, output)?;
-    // A node has its own log.
-    let is_node = matches!(command, Command::Serve(_) | Command::Join(_));
-    let _prints = (!is_node).then(|| client_warnings::print(output));
+    empty_namespace::check(command, matches)?;
     let done = |()| Exit::Done;
     match command {
         // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.

@@ -13,6 +13,7 @@ use holdfast_client::{Client, ClientConfig, Credential};
 use holdfast_proto::secrets::TEXT_BYTES_MAX;
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use super::local;
 use crate::files::{Input, input};
 use crate::output::{Code, Failure, Outcome};
 
@@ -72,8 +73,13 @@ pub(crate) fn namespace(named: &str) -> &str {
     }
 }
 
+/// Creates a client with the chosen credential. If the command is for a local cluster, the client keeps to it.
 pub(crate) fn client(config: ClientConfig) -> Client {
-    Client::connect_with(config, chosen().cloned())
+    let client = Client::connect_with(config, chosen().cloned());
+    if let Some(id) = local::chosen::id() {
+        client.keep_to_cluster(id);
+    }
+    client
 }
 
 pub(crate) fn unusable(error: io::Error) -> Failure {

@@ -9,7 +9,7 @@ use std::net::Ipv6Addr;
 use holdfast_node::config::CLIENT_PORT;
 
 use super::args::ClusterArgs;
-use super::local::{LocalCluster, LocalName, Places};
+use super::local::{LocalCluster, LocalName, Places, chosen};
 use super::{credential, service};
 use crate::output::{Code, Failure, Outcome};
 use crate::system::environment;
@@ -23,8 +23,8 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
         service::choose_credential_for(&endpoints)?;
         return Ok(endpoints);
     }
-    if let Some((_, cluster)) = local(args)? {
-        return Ok(cluster.endpoints());
+    if let Some((places, cluster)) = local(args)? {
+        return chosen::choose(&places, &cluster);
     }
     match service::endpoints()? {
         Some(endpoints) => checked(endpoints, service::SETTINGS),
@@ -58,8 +58,12 @@ fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     if !args.endpoints.is_empty() {
         return checked(args.endpoints.clone(), "--endpoints").map(Some);
     }
-    match environment::text("HOLDFAST_ENDPOINTS") {
-        Some(text) => checked(vec![text], "HOLDFAST_ENDPOINTS").map(Some),
+    match std::env::var_os("HOLDFAST_ENDPOINTS") {
+        Some(text) if text.is_empty() => {
+            Err(Failure::new(Code::Usage, "HOLDFAST_ENDPOINTS is empty")
+                .help("name the nodes, or unset HOLDFAST_ENDPOINTS to use the default"))
+        }
+        Some(text) => checked(vec![text.to_string_lossy().into()], "HOLDFAST_ENDPOINTS").map(Some),
         None => credential
             .map(|it| checked(it.file().endpoints.clone(), "the credential file"))
             .transpose(),

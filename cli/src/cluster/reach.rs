@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::probe::Probe;
+use super::local::chosen;
+use super::probe::{NODE_WITHIN, Probe};
 use super::status;
 use crate::output::{Code, Outcome};
 
@@ -36,11 +37,28 @@ async fn check_with(endpoints: &[String], attempt_timeout: Duration) -> Outcome<
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        // Use the error that `status` would give. There is no error if a node has come up in the meantime.
-        let failure = status::look(&Probe::new(endpoints)).await.failure();
-        return failure.filter(|failure| failure.code == Code::Unreachable).map_or(Ok(()), Err);
+        return fail_if_unreachable(endpoints).await;
     }
     Ok(())
+}
+
+/// Fails if the command is for a stopped local cluster, and another cluster has taken one of its ports. Waiting is then
+/// useless, because the local cluster cannot start. Sends nothing while one of its nodes has a process.
+pub(crate) async fn check_ports(endpoints: &[String]) -> Outcome<()> {
+    if chosen::stopped().is_none() {
+        return Ok(());
+    }
+    let seen = Probe::new(endpoints).all(NODE_WITHIN).await;
+    match seen.into_values().filter_map(Result::err).any(|why| why.starts_with(chosen::FOREIGN)) {
+        true => fail_if_unreachable(endpoints).await,
+        false => Ok(()),
+    }
+}
+
+/// Returns the error that `status` would give. There is no error if a node has come up in the meantime.
+async fn fail_if_unreachable(endpoints: &[String]) -> Outcome<()> {
+    let failure = status::look(&Probe::new(endpoints)).await.failure();
+    failure.filter(|failure| failure.code == Code::Unreachable).map_or(Ok(()), Err)
 }
 
 /// Returns true if each endpoint either refuses connections or has a host name that does not resolve.

@@ -1,5 +1,5 @@
 //! The commands that work with a cluster or its data. Each module has the flags and code of one subcommand,
-//! except `fence`, `guarded` and `remove`, which several of them share.
+//! except `fence`, `guarded`, `remove` and `stray`, which several of them share.
 
 pub(crate) mod changesource;
 pub(crate) mod clients;
@@ -20,6 +20,7 @@ mod remove;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;
+mod stray;
 pub(crate) mod trust;
 pub(crate) mod ui;
 pub(crate) mod watch;

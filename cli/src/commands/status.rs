@@ -13,6 +13,7 @@ use holdfast_proto::v1::Security;
 use serde_json::Value;
 
 use super::namespace::{largest_line, withheld_lines};
+use super::stray;
 use crate::cluster::plugin::{self, Report};
 use crate::cluster::status::json::json;
 use crate::cluster::status::text::text;
@@ -45,6 +46,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.cluster)?;
     let probe = Probe::new(&endpoints);
+    stray::check_namespace(&probe.client(&endpoints).with_local_reads(), &args.namespace).await?;
     if args.watch {
         return watch(&probe, &args.namespace, output).await;
     }

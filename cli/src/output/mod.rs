@@ -9,7 +9,6 @@
 //! Callers need not escape names. This module prints each string as one line, with control characters and newlines
 //! escaped ([`escape`]). To print several lines, pass several strings.
 
-pub(crate) mod client_warnings;
 pub(crate) mod codes;
 mod errors;
 pub(crate) mod escape;

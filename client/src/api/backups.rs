@@ -31,7 +31,7 @@ impl Client {
     /// Returns the API for backups of the whole cluster.
     #[must_use]
     pub fn backups(&self) -> Backups {
-        Backups { client: self.clone() }
+        Backups { client: self.with_unchecked_namespace() }
     }
 }
 

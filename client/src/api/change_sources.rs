@@ -11,9 +11,9 @@
 
 use std::time::Duration;
 
-use holdfast_proto::v1 as proto;
+use holdfast_proto::{stray, v1 as proto};
 
-use crate::base::{Error, warn_of_stray};
+use crate::base::{Error, refuse_stray};
 use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
 
 /// The change sources of one namespace. See [`Client::change_sources`](crate::Client::change_sources).
@@ -107,9 +107,12 @@ impl ChangeSources {
     /// Returns the id of the change source with this name. If there is none, creates it without an owner.
     ///
     /// # Errors
-    /// The common write errors (see `Client`).
+    /// The common write errors (see `Client`). Refused as `BAD_REQUEST` if a new [name](Client#names) is stray.
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
-        warn_of_stray("change source", name);
+        if let Some(why) = stray::of_name("change source", name) {
+            let all = self.list(None, None).await.map_err(Error::before_sending)?;
+            all.iter().find(|source| source.name == name).ok_or_else(|| refuse_stray(&why))?;
+        }
         let request = proto::FindChangeSourceIdRequest {
             context: None,
             namespace: self.namespace(),

@@ -134,7 +134,7 @@ impl Client {
     /// Returns the API for the cluster's status and members.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
-        Cluster { client: self.clone() }
+        Cluster { client: self.with_unchecked_namespace() }
     }
 }
 

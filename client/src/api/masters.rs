@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use holdfast_proto::v1 as proto;
+use holdfast_proto::{stray, v1 as proto};
 
 use super::fence::{AnyFence, LockFence};
 use super::instance::Instance;
-use crate::base::{Error, millis, warn_of_stray};
+use crate::base::{Error, millis, refuse_stray};
 use crate::engine::{Client, Numbered, Sort, numbered};
 
 /// The masters of one namespace. See [`Client::masters`](crate::Client::masters).
@@ -91,9 +91,9 @@ impl Masters {
     /// Returns the id of the master with this name. If there is none, creates an inactive master.
     ///
     /// # Errors
-    /// The common write errors (see `Client`).
+    /// The common write errors (see `Client`). Refused as `BAD_REQUEST` if a new [name](Client#names) is stray.
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
-        warn_of_stray("master", name);
+        self.check_name(name).await?;
         let request = proto::FindMasterIdRequest {
             context: None,
             namespace: self.namespace(),
@@ -171,7 +171,7 @@ impl Masters {
         ttl: Duration,
         grace: Duration,
     ) -> Result<OpenedLease, Error> {
-        warn_of_stray("master", name);
+        self.check_name(name).await?;
         let request = proto::OpenLeaseRequest {
             context: None,
             namespace: self.namespace(),
@@ -257,6 +257,13 @@ impl Masters {
         let request = proto::CloseLeaseRequest { context: None, namespace, lease_id: lease, fence };
         let response = self.client.write(request).await?;
         Ok(WithLock { answer: response.freed, is_released: response.fence_released })
+    }
+
+    /// Refuses a stray name, unless a master has it.
+    async fn check_name(&self, name: &str) -> Result<(), Error> {
+        let Some(why) = stray::of_name("master", name) else { return Ok(()) };
+        let all = self.list().await.map_err(Error::before_sending)?;
+        all.iter().find(|master| master.name == name).map(drop).ok_or_else(|| refuse_stray(&why))
     }
 
     fn namespace(&self) -> String {

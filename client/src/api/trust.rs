@@ -20,7 +20,7 @@ impl Client {
     /// Returns the API for credentials and invitations.
     #[must_use]
     pub fn trust(&self) -> Trust {
-        Trust { client: self.clone() }
+        Trust { client: self.with_unchecked_namespace() }
     }
 }
 

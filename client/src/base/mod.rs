@@ -20,6 +20,6 @@ pub(crate) use error::is_lost_session;
 pub use error::{Applied, Attempt, Cause, Error, Header};
 pub(crate) use locked::locked;
 pub(crate) use millis::millis;
-pub(crate) use stray::{is_stray, warn_of_stray, warn_once};
+pub(crate) use stray::refuse_stray;
 pub(crate) use thousands::grouped;
 pub(crate) use trimmed::trimmed;

@@ -253,17 +253,15 @@ impl Endpoint {
         state.avoid_until = Some(now + (AVOID_FIRST * (1 << doublings)).min(AVOID_MAX));
     }
 
-    /// Records that a node of `cluster` answered. Returns whether the cluster at this address has changed.
-    pub(crate) fn note_cluster(&self, cluster: &ClusterId, is_own: bool) -> bool {
+    /// Records that a node of `cluster` answered.
+    pub(crate) fn note_cluster(&self, cluster: &ClusterId, is_own: bool) {
         let mut state = locked(&self.state);
-        let is_other = state.cluster.as_ref() != Some(cluster);
-        if is_other {
+        if state.cluster.as_ref() != Some(cluster) {
             state.cluster = Some(cluster.clone());
         }
         if is_own && state.own_cluster.as_ref() != Some(cluster) {
             state.own_cluster = Some(cluster.clone());
         }
-        is_other
     }
 
     /// Returns the id of the cluster that last answered at this address.

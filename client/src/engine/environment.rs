@@ -9,7 +9,7 @@ use super::grants::{self, Grants};
 use crate::base::ClientConfig;
 
 impl Client {
-    /// Creates a client from environment variables. An empty variable counts as unset. Makes no call.
+    /// Creates a client from environment variables. Makes no call.
     ///
     /// | variable | meaning | default |
     /// |---|---|---|
@@ -22,7 +22,8 @@ impl Client {
     /// in its cluster and namespace. A lock counts only while this process is in the session of the lock's command.
     ///
     /// # Errors
-    /// If a variable is malformed, and the errors of [`Credential::read`]. The first call reports an invalid address.
+    /// If a variable is malformed, or if `HOLDFAST_ENDPOINTS` or `HOLDFAST_NAMESPACE` is empty, and the errors of
+    /// [`Credential::read`]. The first call reports an invalid address.
     pub fn from_env() -> io::Result<Client> {
         Client::from_variables(env::var, Credential::from_env()?)
     }
@@ -31,22 +32,27 @@ impl Client {
         variable: impl Fn(&'static str) -> Result<String, VarError>,
         credential: Option<Credential>,
     ) -> io::Result<Client> {
+        let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
         let text = |name| match variable(name) {
-            Ok(text) => Ok(text),
-            Err(VarError::NotPresent) => Ok(String::new()),
-            Err(VarError::NotUnicode(_)) => {
-                Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name} is not UTF-8")))
-            }
+            Ok(text) => Ok(Some(text)),
+            Err(VarError::NotPresent) => Ok(None),
+            Err(VarError::NotUnicode(_)) => Err(invalid(format!("{name} is not UTF-8"))),
         };
-        let (endpoints, namespace) = (text("HOLDFAST_ENDPOINTS")?, text("HOLDFAST_NAMESPACE")?);
-        let (given, learned) = (split(&endpoints), split(&text("HOLDFAST_LEARNED_ENDPOINTS")?));
+        let empty = |name| invalid(format!("{name} is empty; give it a value, or unset it"));
+        let given = match text("HOLDFAST_ENDPOINTS")?.as_deref().map(split) {
+            Some(given) if given.is_empty() => return Err(empty("HOLDFAST_ENDPOINTS")),
+            given => given.unwrap_or_default(),
+        };
+        let learned = split(&text("HOLDFAST_LEARNED_ENDPOINTS")?.unwrap_or_default());
         let mut config = match &credential {
-            Some(credential) if given.is_empty() => ClientConfig::new(&credential.file().endpoints),
-            None if endpoints.trim().is_empty() => ClientConfig::default(),
-            Some(_) | None => ClientConfig::new(&given),
+            _ if !given.is_empty() => ClientConfig::new(&given),
+            Some(credential) => ClientConfig::new(&credential.file().endpoints),
+            None => ClientConfig::default(),
         };
-        if !namespace.is_empty() {
-            config.namespace = namespace;
+        match text("HOLDFAST_NAMESPACE")? {
+            Some(namespace) if namespace.is_empty() => return Err(empty("HOLDFAST_NAMESPACE")),
+            Some(namespace) => config.namespace = namespace,
+            None => {}
         }
         let client = Client::connect_with(config, credential);
         // If the learned list lacks an endpoint, a script has changed the endpoints, perhaps to another cluster.
@@ -66,19 +72,29 @@ mod tests {
     use super::*;
 
     fn client(variables: &[(&str, &str)]) -> Client {
+        made(variables).unwrap()
+    }
+
+    fn made(variables: &[(&str, &str)]) -> io::Result<Client> {
         let variable = |name: &str| {
             let found = variables.iter().find(|(short, _)| name == format!("HOLDFAST_{short}"));
             found.map(|(_, text)| text.to_string()).ok_or(VarError::NotPresent)
         };
-        Client::from_variables(variable, None).unwrap()
+        Client::from_variables(variable, None)
     }
 
     #[test]
-    fn unset_and_empty_variables_give_the_defaults() {
-        for client in [client(&[]), client(&[("ENDPOINTS", " "), ("NAMESPACE", "")])] {
-            assert_eq!(client.endpoints(), ["127.0.0.1:7480"]);
-            assert_eq!(client.namespace(), "default");
+    fn empty_variables_are_refused() {
+        for (name, empty) in [("ENDPOINTS", ""), ("ENDPOINTS", " ,"), ("NAMESPACE", "")] {
+            let error = made(&[(name, empty)]).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("HOLDFAST_{name} is empty")), "{error}");
         }
+    }
+
+    #[test]
+    fn unset_variables_give_the_defaults() {
+        assert_eq!(client(&[]).endpoints(), ["127.0.0.1:7480"]);
+        assert_eq!(client(&[]).namespace(), "default");
         assert_eq!(client(&[("NAMESPACE", "ci")]).namespace(), "ci");
     }
 
@@ -87,7 +103,7 @@ mod tests {
         let with = |given| client(&[("ENDPOINTS", given), ("LEARNED_ENDPOINTS", "a:1,b:2")]);
         assert_eq!(with("b:2").endpoints(), ["b:2", "a:1"]);
         assert_eq!(with("b:2, c:3,").endpoints(), ["b:2", "c:3"]);
-        assert_eq!(with("").endpoints(), ["127.0.0.1:7480"]);
+        assert_eq!(client(&[("LEARNED_ENDPOINTS", "a:1")]).endpoints(), ["127.0.0.1:7480"]);
     }
 
     #[test]

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
+use holdfast_proto::{stray, v1 as proto};
 use tonic::Code;
 
 use super::groups::Groups;
 use super::queue::{Asked, Grantable, event_of_grant};
 use super::renewal::Held;
 use crate::api::{Grant, Lease, Slots};
-use crate::base::{Error, warn_of_stray};
+use crate::base::{Error, refuse_stray};
 use crate::engine::{Client, Resource};
 
 /// The largest capacity (total weight of all holders) of a lock, and the default capacity of a shared lock.
@@ -55,6 +55,7 @@ impl LockRequest {
         waits: bool,
     ) -> Result<Asked<Grant>, Error> {
         use proto::acquire_response::Outcome;
+        self.check()?;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
             // Older nodes would ignore the capacity and grant an exclusive lock. Asking for 0 slots makes them refuse.
@@ -63,7 +64,6 @@ impl LockRequest {
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
         };
         let (capacity, weight) = units.unzip();
-        warn_of_stray("lock", &self.name);
         let request = proto::AcquireRequest {
             context: None,
             namespace: client.namespace().to_owned(),
@@ -119,8 +119,12 @@ impl LockRequest {
         }
     }
 
-    /// Fails if non-default slots are combined with a capacity, weight or exclusive mode. A request cannot carry both.
+    /// Fails if the name is stray, or if non-default slots are combined with a capacity, weight or exclusive mode. A
+    /// request cannot carry both.
     pub(super) fn check(&self) -> Result<(), Error> {
+        if let Some(why) = stray::of_name("lock", &self.name) {
+            return Err(refuse_stray(&why));
+        }
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
         }

@@ -1,16 +1,17 @@
 //! Maps URI schemes to store constructors.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
 use holdfast_proto::secrets::redacted;
+use holdfast_proto::stray;
 
 use super::cluster::ClusterStore;
 use super::error::Error;
 use super::file::FilesystemStore;
 use super::store::Store;
 use super::uri::{self, Uri};
-use crate::base::{is_stray, warn_of_stray, warn_once};
 
 /// Creates a store from its URI.
 pub type Constructor = dyn Fn(&Uri) -> Result<Arc<dyn Store>, Error> + Send + Sync;
@@ -30,7 +31,8 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// - `file:///PATH`, or a plain path: a directory; see [`FilesystemStore`]
 /// - any scheme registered with [`register`]
 ///
-/// A path that looks like a cluster's URI, such as `holdfast:/HOST:PORT/jobs`, is a directory, and logs a warning.
+/// A path that looks like a URI, such as `holdfast:/HOST:PORT/jobs` or `HOST:PORT/jobs`, is refused; `./PATH` names such
+/// a directory. A path that begins or ends with a control character or a byte order mark must exist.
 ///
 /// This function opens no connection. If the store is unreachable, the first operation on it fails.
 ///
@@ -39,14 +41,8 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// the URI is invalid.
 pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     let (text, uri) = (uri, Uri::parse(uri)?);
-    // A cluster's store warns of its namespace.
     if uri.scheme == "file" {
-        match meant_cluster(text) {
-            Some(meant) => warn_once(&redacted(&format!(
-                "{text:?} names a local directory; for a cluster, write {meant}"
-            ))),
-            None => warn_of_stray("store", text),
-        }
+        check_path(text, &uri.path)?;
     }
     let constructors = CONSTRUCTORS.read().unwrap_or_else(PoisonError::into_inner);
     let Some(constructor) = constructors.get(&uri.scheme).cloned() else {
@@ -62,13 +58,29 @@ pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     constructor(&uri)
 }
 
-/// The URI of a cluster that a path resembles: it lacks the scheme, has lost a slash as a normalised path does, or
-/// follows a blank or a byte order mark.
-fn meant_cluster(path: &str) -> Option<String> {
-    let path = path.trim_matches(|it: char| it.is_whitespace() || is_stray(it));
+/// Refuses a text that names the directory `path`, but was probably meant to name something else.
+fn check_path(text: &str, path: &str) -> Result<(), Error> {
+    let reason = if let Some(meant) = meant_uri(text).filter(|_| text == path) {
+        let local = format!("./{text}");
+        format!("it looks like a URI, but is a path; write {meant}, or {local:?} for a directory")
+    } else if let Some(why) = stray::of_name("store", text).filter(|_| !Path::new(path).is_dir()) {
+        format!("{why}; {}", stray::HELP)
+    } else {
+        return Ok(());
+    };
+    Err(Error::BadUri { uri: redacted(text), reason: redacted(&reason) })
+}
+
+/// The URI that a path resembles: it follows a blank or a byte order mark, has lost a slash as a normalised path does,
+/// or lacks the scheme.
+fn meant_uri(path: &str) -> Option<String> {
+    let path = stray::trimmed(path);
     let (scheme, rest) = path.split_once(":/").unwrap_or_default();
+    if uri::is_scheme(scheme) && rest.starts_with('/') {
+        return Some(path.to_owned());
+    }
     if ["holdfast", "holdfast+tls"].iter().any(|it| it.eq_ignore_ascii_case(scheme)) {
-        return Some(format!("{scheme}://{}", rest.strip_prefix('/').unwrap_or(rest)));
+        return Some(format!("{scheme}://{rest}"));
     }
     is_endpoints(path).then(|| format!("holdfast://{path}"))
 }

@@ -221,6 +221,15 @@ async fn two_clusters_are_found_though_the_process_stops_during_the_check() {
 }
 
 #[tokio::test]
+async fn two_clusters_are_found_though_the_first_has_no_leader_and_the_second_falls_silent() {
+    let (one, two) = (Node::start(1).await, Node::start(2).await);
+    one.always(one.no_leader());
+    two.replace(OTHER);
+    two.script(|seen| if seen.call == "list_members" { Action::Hang } else { Action::Grant });
+    fails_with_both(&client(&[&one, &two]), &[&one, &two]).await;
+}
+
+#[tokio::test]
 async fn endpoint_that_does_not_answer_holds_nobody_up() -> Result<(), Error> {
     let (one, silent) = (Node::start(1).await, Node::start(2).await);
     silent.always(Action::Hang);

@@ -41,6 +41,14 @@ pub struct Head {
 }
 
 impl Head {
+    /// Reads the start of a backup, and checks nothing behind it.
+    ///
+    /// # Errors
+    /// `InvalidData` if the start is damaged, `Unsupported` if the backup has a newer format, and the file's errors.
+    pub fn read(file: impl Read) -> io::Result<Head> {
+        Reader::open(file).map(|(head, _)| head)
+    }
+
     pub(crate) fn of(cluster_id: &str, state: &State, unix_ms: u64) -> Head {
         let (revision, digest) = (state.header().revision, state.header().digest.to_bytes());
         Head {

@@ -11,6 +11,7 @@ use holdfast_node::diagnosis::are_forked;
 use holdfast_node::words::WAITING_TO_JOIN;
 
 use super::{Assessment, Verdict};
+use crate::cluster::local::chosen;
 use crate::cluster::service;
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
@@ -110,8 +111,8 @@ impl Assessment {
             let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
             return tried.into_iter().fold(failure, Failure::and_cause);
         }
-        Failure::new(Code::Unreachable, "no node answered")
-            .cause(tried.join("; "))
-            .help(unreachable_help())
+        let silent =
+            || Failure::new(Code::Unreachable, "no node answered").help(unreachable_help());
+        chosen::stopped().unwrap_or_else(silent).cause(tried.join("; "))
     }
 }

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use super::args::PeriodLength;
 use crate::cluster::{Connection, connect};
+use crate::commands::stray;
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
@@ -43,6 +44,7 @@ pub(super) struct Period {
 /// The cluster's record of the periods in which a lock's command was started, together with the current period.
 pub(super) struct Record<'a> {
     state: State,
+    lock: String,
     object: i64,
     period: &'a Period,
 }
@@ -81,17 +83,23 @@ impl<'a> Record<'a> {
         period: &'a Period,
         within: Duration,
     ) -> Outcome<Record<'a>> {
+        stray::check_lock(lock)?;
         let (state, hurried) =
             (connection.client.state(), connection.within(within).client.state());
         let object = connection.ok(hurried.get_object_id(lock, CLASS).await).await?;
-        Ok(Record { state, object, period })
+        Ok(Record { state, lock: lock.to_owned(), object, period })
     }
 
     /// Returns who recorded this period as used and when, or `None` if nobody has.
     pub(super) async fn find(&self, connection: &Connection) -> Outcome<Option<Run>> {
-        let state = connection.client.state();
-        let found = connection.ok(state.get(self.object, &self.period.key).await).await?;
-        Ok(found.map(|value| Run::read(&value.bytes)))
+        let (state, key) = (connection.client.state(), &self.period.key);
+        let mut found = state.get(self.object, key).await;
+        if found.as_ref().is_err_and(|error| error.reason() == Some("UNKNOWN_OBJECT")) {
+            let new = connection.ok(state.find_object_id(&self.lock, CLASS).await).await?;
+            let Some(object) = new else { return Ok(None) };
+            found = state.get(object, key).await;
+        }
+        Ok(connection.ok(found).await?.map(|value| Run::read(&value.bytes)))
     }
 
     /// Like [`Record::find`], but waits briefly, because a concurrent caller may be about to record the run.

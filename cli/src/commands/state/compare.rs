@@ -23,7 +23,7 @@ use crate::cluster::Connection;
 use crate::files::export_file::{Head, Reader};
 use crate::files::lines::{Bad, Lines};
 use crate::files::value_file;
-use crate::output::{Code, Exit, Failure, Outcome, Output};
+use crate::output::{Code, Exit, Failure, Outcome, Output, shell};
 use crate::words::ObjectName;
 
 /// Number of writes in flight. They share log entries, and take 32 MiB at most.
@@ -34,6 +34,8 @@ const WRITES_MAX: usize = 32;
 pub(super) struct Mode {
     pub(super) overwrite: bool,
     pub(super) dry_run: bool,
+    /// Whether the user has named the namespace, with the flag or the variable.
+    pub(super) has_namespace: bool,
 }
 
 /// The content of a file.
@@ -114,11 +116,15 @@ pub(super) async fn import(
     read.map_err(|bad| damaged(&name, &bad))?;
     plan.refusal.take().map_or(Ok(()), Err)?;
     let namespace = connection.client.namespace();
-    output.note(&format!("into namespace {namespace}"));
-    if let Some(from) = plan.namespace().filter(|from| mode.overwrite && *from != namespace) {
-        output
-            .note(&format!("warning: {name} was exported from namespace {from}, not {namespace}"));
+    let is_guess = mode.overwrite && !mode.has_namespace;
+    if let Some(from) = plan.namespace().filter(|from| is_guess && *from != namespace) {
+        let [there, here] = [from, namespace].map(|it| shell::option("--namespace", it));
+        let what = format!("{name} was exported from namespace {from}, not {namespace}");
+        return Err(Failure::new(Code::Usage, what).help(format!(
+            "nothing was imported; say which one to overwrite: {there}, or {here}"
+        )));
     }
+    output.note(&format!("into namespace {namespace}"));
     if is_being_removed(connection).await? {
         return Err(Failure::new(Code::Refused, format!("namespace {namespace} is being removed"))
             .help("nothing was imported; holdfast namespace list shows what is left")

@@ -18,7 +18,7 @@ use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
-use super::{remove, watch};
+use super::{remove, stray, watch};
 use crate::cluster::{CallArgs, Connection};
 use crate::output::long_list::LongList;
 use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
     let follows = matches!(args.verb, StateVerb::Follow { .. });
     let timeout = args.call.timeout.or(follows.then(|| args.call.timeout()));
     let connection = Connection::open(&CallArgs { timeout, ..args.call.clone() }, output).await?;
-    let done = carry_out(&connection, &args.verb, output).await;
+    let done = carry_out(&connection, args, output).await;
     connection.close().await;
     done
 }
@@ -71,7 +71,8 @@ async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit
     }
 }
 
-async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) -> Outcome<Exit> {
+async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) -> Outcome<Exit> {
+    let verb = &args.verb;
     let key_of = |object, key, fence| ObjectKey { connection, object, key, fence, output };
     match verb {
         StateVerb::Get { from, .. }
@@ -118,18 +119,27 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             watch::watch(connection, &prefix, *from_revision, output).await
         }
         StateVerb::Import { from_buildbot_sql: Some(url), .. } => {
-            buildbot_sql::import(connection, url, output).await
+            buildbot_sql::import(&importing(connection), url, output).await
         }
         StateVerb::Import { file, from_buildbot_sql: None, overwrite, dry_run } => {
             // Argument validation ensures that there is either a file or a database.
             let file = file.as_deref().unwrap_or(Path::new("-"));
-            let mode = compare::Mode { overwrite: *overwrite, dry_run: *dry_run };
+            let (connection, has_namespace) =
+                (&importing(connection), !args.call.namespace.is_empty());
+            let mode = compare::Mode { overwrite: *overwrite, dry_run: *dry_run, has_namespace };
             match mode.overwrite || mode.dry_run {
                 true => compare::import(connection, file, mode, output).await,
                 false => transfer::import(connection, file, output).await,
             }
         }
     }
+}
+
+/// An import takes any namespace, so that data can move to another cluster under its old name.
+fn importing(connection: &Connection) -> Connection {
+    let mut unchecked = connection.clone();
+    unchecked.client = connection.client.with_unchecked_namespace();
+    unchecked
 }
 
 impl ObjectKey<'_> {
@@ -207,6 +217,7 @@ impl ObjectKey<'_> {
 
     /// Returns the API of object state under the fence, and the id of the object. Creates a missing object.
     async fn writable(&self) -> Outcome<(State, i64)> {
+        stray::check_value(self.connection, self.object, self.key).await?;
         let (state, ObjectName { name, class }) =
             (self.fence.state(self.connection).await?, self.object);
         let id = self.connection.call(state.get_object_id(name, class)).await?;
@@ -232,7 +243,7 @@ async fn get(
     newline: Newline,
     output: Output,
 ) -> Outcome<Exit> {
-    let value = source.value(source.existing(object).await?, key).await?;
+    let (_, value) = source.by_name(object, |id| source.value(id, key)).await?;
     let value = value.ok_or_else(|| absent(object, key))?;
     newline.answer(output, &value.bytes, || {
         let mut row = shared(object).item(key, &value.bytes, value.mod_revision);
@@ -243,8 +254,7 @@ async fn get(
 }
 
 async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<Exit> {
-    let id = source.existing(object).await?;
-    let mut page = source.values(id, "").await?;
+    let (id, mut page) = source.by_name(object, |id| source.values(id, "")).await?;
     let header = &["KEY", "REVISION", "VALUE"];
     let mut list =
         LongList::new(output, (schema::STATE, "items"), header, Some(page.revision)).withheld();

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
 use super::state::value::{Newline, check_json, read_value, shown};
-use super::watch;
+use super::{stray, watch};
 use crate::cluster::Connection;
 use crate::files::Input;
 use crate::output::long_list::LongList;
@@ -49,6 +49,7 @@ async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> O
         }
         StmVerb::Put { key, value, if_version, codec, fence, newline } => {
             let content = content(&read_value(value, true, *newline)?, *codec)?;
+            stray::check_variable(connection, key).await?;
             let plan = expecting(key, *if_version).put(key.clone(), content);
             put(connection, fence, key, plan, output).await
         }

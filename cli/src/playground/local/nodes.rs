@@ -8,7 +8,7 @@ use super::launch::Launch;
 use super::network;
 use super::patience::{PATIENCE, patiently};
 use super::ready::Startup;
-use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState};
+use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState, chosen};
 use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{NodeRef, node_name};
@@ -18,7 +18,7 @@ pub(super) async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode
     let cluster = LocalCluster::require(places)?;
     let id = match node {
         NodeRef::Id(id) => id,
-        NodeRef::Leader => leader(&cluster).await?,
+        NodeRef::Leader => leader(places, &cluster).await?,
     };
     let node = cluster.node(id)?;
     if node.state() == ProcessState::Stopped {
@@ -38,8 +38,8 @@ pub(super) fn already_running(places: &Places, name: &str) -> Failure {
 }
 
 /// Returns the leader, waiting briefly for an election in progress.
-pub(crate) async fn leader(cluster: &LocalCluster) -> Outcome<u64> {
-    let probe = Probe::new(&cluster.endpoints());
+pub(crate) async fn leader(places: &Places, cluster: &LocalCluster) -> Outcome<u64> {
+    let probe = Probe::new(&chosen::choose(places, cluster)?);
     let assessment = status::look(&probe).await;
     match (assessment.leader, assessment.failure()) {
         (Some(leader), _) => Ok(leader),

@@ -10,14 +10,14 @@ use serde_json::json;
 use super::nodes::{start_one, stop_one};
 use super::ready::until_healthy;
 use crate::cluster::Probe;
-use crate::cluster::local::{LocalCluster, Places};
+use crate::cluster::local::{LocalCluster, Places, chosen};
 use crate::cluster::status::Assessment;
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, millis};
 
 pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
     let (began, cluster) = (Instant::now(), LocalCluster::require(places)?);
-    let probe = Probe::new(&cluster.endpoints());
+    let probe = Probe::new(&chosen::choose(places, &cluster)?);
     let Assessment { leader, can_lose, .. } = healthy(&probe, timeout, output).await?;
     if can_lose == 0 {
         output.note("This cluster has no spare, so writes pause while a node restarts.");

@@ -97,13 +97,7 @@ impl Survey {
             .chain(beside.map(|name| cluster.data_dir.join(name)))
             .chain([cluster.data_dir.clone()]);
         let dirs = BTreeMap::from_iter(dirs.map(|dir| (dir.clone(), Stored::read(&dir))));
-        let of_node = |node: &LocalNode| dirs[&node.data_dir].cluster();
-        let weight = |node: &&LocalNode| {
-            let peers = cluster.nodes.iter().filter(|other| of_node(other) == of_node(node));
-            (node.pid().is_some(), peers.count())
-        };
-        let with_data = cluster.nodes.iter().filter(|node| of_node(node).is_some());
-        let cluster_id = with_data.rev().max_by_key(weight).and_then(of_node).map(str::to_owned);
+        let cluster_id = cluster.id();
         Survey { cluster, dirs, cluster_id, members: None }
     }
 

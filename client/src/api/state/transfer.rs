@@ -87,7 +87,7 @@ impl State {
         }
         let rows = rows.into_iter().map(to_wire).collect();
         let request = proto::ImportRequest { context: None, namespace: self.namespace(), rows };
-        Ok(self.client.write(request).await?.written)
+        Ok(self.client.with_unchecked_namespace().write(request).await?.written)
     }
 }
 

@@ -7,7 +7,7 @@ use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use crate::base::{CALL_TIMEOUT_MAX, Error, Header};
+use crate::base::{CALL_TIMEOUT_MAX, Deadline, Error, Header};
 use crate::engine::{
     Answer, Attempts, Client, ClusterId, Endpoint, Pool, SILENCE, backoff, meant_for, stub,
 };
@@ -53,6 +53,7 @@ impl Place {
         if let Some(faults) = pool.faults() {
             return Err(unavailable(faults));
         }
+        self.client.check_namespace(Deadline::after(self.client.call_timeout())).await?;
         let (mut attempts, mut round, mut refused_rounds) = (Attempts::default(), 0, 0);
         loop {
             let request = self.request();
@@ -93,6 +94,7 @@ impl Place {
                     Answer::Unknown { .. } | Answer::NotSent { .. } => {}
                 }
             }
+            pool.check_stranger().await?;
             let pause = backoff(round);
             if let Some(refusal) = refused {
                 refused_rounds += 1;

@@ -2,7 +2,8 @@
 //!
 //! The first answer decides which cluster a client uses. Before that answer is returned, the other configured endpoints
 //! are asked once for their cluster id. If an id differs, the call fails and names both clusters. Without this check, a
-//! program would use one of the two clusters at random.
+//! program would use one of the two clusters at random. A call without an answer, as when the first cluster has no
+//! leader, fails in the same way once nodes of both clusters have replied.
 //!
 //! To avoid delaying the call, the check skips endpoints that are much slower than the node that answered first. If
 //! that answer was slow, the cause may be an election, not distance, so the check times another call to that node.
@@ -53,6 +54,11 @@ impl EndpointCheck {
         self.is_certain.load(Ordering::Acquire)
     }
 
+    /// Ends the check: from now on, the client keeps to its cluster.
+    pub(crate) fn pass(&self) {
+        self.is_certain.store(true, Ordering::Release);
+    }
+
     /// Asks the other endpoints for their cluster id. Call this after the first answer, which took `first_took`.
     ///
     /// # Errors
@@ -75,8 +81,12 @@ impl EndpointCheck {
         let answers = join_all(others.map(|other| ask_for_cluster(other, patience.clone()))).await;
         let (ours, strangers): (Vec<_>, Vec<_>) =
             answers.into_iter().flatten().partition(|(_, cluster)| **cluster == *own);
-        if let Some((elsewhere, other)) = strangers.into_iter().next() {
-            let error = two_clusters((&address, &own), (elsewhere.address(), &other));
+        let found =
+            strangers.first().map(|(at, other)| (at.address().clone(), other.as_str().into()));
+        // An endpoint that is silent now may have named its cluster before.
+        let known = pool.stranger().filter(|(at, _)| ours.iter().all(|(it, _)| it.address() != at));
+        if let Some((elsewhere, other)) = found.or(known) {
+            let error = two_clusters((&address, &own), (&elsewhere, &other));
             *divided = Some((Instant::now(), error.clone()));
             // Let the next answer determine the client's cluster again.
             pool.forget_cluster();
@@ -87,7 +97,7 @@ impl EndpointCheck {
         for (endpoint, _) in ours {
             endpoint.note_cluster(&own, true);
         }
-        self.is_certain.store(true, Ordering::Release);
+        self.pass();
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::WAIT;
-use crate::base::{CALL_TIMEOUT_MAX, ClientConfig, warn_of_stray};
+use crate::base::{CALL_TIMEOUT_MAX, ClientConfig};
 use crate::engine::Credential;
 use crate::persistence::error::Error;
 use crate::persistence::uri::Uri;
@@ -47,9 +47,8 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
         }
     }
     let mut config = ClientConfig::new(endpoints);
-    let namespace = uri.path.strip_prefix('/').unwrap_or(&uri.path);
+    let namespace = namespace_of(uri)?;
     if !namespace.is_empty() {
-        warn_of_stray("namespace", namespace);
         config.namespace = namespace.to_owned();
     } else if let Some(own) = credential.and_then(|it| it.file().namespace.clone()) {
         config.namespace = own;
@@ -63,7 +62,24 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
 /// The URI of a store on a cluster, without its parameters.
 pub(super) fn name_of(config: &ClientConfig, credential: Option<&Credential>) -> String {
     let tls = credential.map_or("", |_| "+tls");
-    format!("holdfast{tls}://{}/{}", config.endpoints.join(","), config.namespace)
+    format!("holdfast{tls}://{}/{}", config.endpoints.join(","), spelt(&config.namespace))
+}
+
+/// The namespace in a URI; empty if it has none. Refuses a slash at the end, unless it is escaped.
+fn namespace_of(uri: &Uri) -> Result<&str, Error> {
+    let (namespace, text) = (uri.path.strip_prefix('/').unwrap_or(&uri.path), uri.to_string());
+    if !namespace.is_empty() && text.split('?').next().is_some_and(|it| it.ends_with('/')) {
+        let (bare, escaped) = (namespace.trim_end_matches('/'), spelt(namespace));
+        return Err(uri.bad(format!(
+            "it ends with a slash; write {bare}, or {escaped} for the namespace {namespace:?}"
+        )));
+    }
+    Ok(namespace)
+}
+
+/// Escapes a slash at the end of a namespace.
+fn spelt(namespace: &str) -> String {
+    namespace.strip_suffix('/').map_or_else(|| namespace.to_owned(), |rest| format!("{rest}%2F"))
 }
 
 fn hosts(uri: &Uri, text: &str) -> Result<Vec<String>, Error> {

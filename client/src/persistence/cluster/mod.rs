@@ -125,7 +125,8 @@ impl ClusterStore {
     }
 
     /// Creates the store that a URI names: `holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE`. The default port is 7480, and
-    /// the default namespace is `default`. One reachable node is enough; the client learns the others.
+    /// the default namespace is `default`. One reachable node is enough; the client learns the others. A slash at
+    /// the end of a namespace is refused, unless it is written as `%2F`.
     ///
     /// The parameter `peers=HOST:PORT,…` adds further nodes. `timeout_s=SECONDS` sets how long calls wait for the
     /// cluster (default 60).

@@ -200,6 +200,11 @@ fn its_commands_act_on_the_real_directories() -> anyhow::Result<()> {
     transcript("local_directories.txt")
 }
 
+#[test]
+fn its_commands_reach_no_other_cluster_at_its_ports() -> anyhow::Result<()> {
+    transcript("local_ports.txt")
+}
+
 fn transcript(name: &str) -> anyhow::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let script = here.join("../scripts/cluster");

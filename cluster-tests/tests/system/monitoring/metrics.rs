@@ -288,7 +288,7 @@ async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_sources_have_samples_up_to_a_limit() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
-    cluster.ok("changesource claim a\"\\\n --as hand --namespace small")?;
+    cluster.ok("changesource claim a\"\\\nb --as hand --namespace small")?;
     cluster.ok("changesource claim git --as bot --ttl 1h --namespace small")?;
     cluster.ok(
         r#"state set holdfast.buildbot.Master/bot status {"layout":"separate"} --namespace small"#,
@@ -303,7 +303,7 @@ async fn change_sources_have_samples_up_to_a_limit() -> anyhow::Result<()> {
     };
     let at_limit = samples().await?;
     for owner in
-        [r#""a\"\\\n",master="hand",kind="manual""#, r#""git",master="bot",kind="buildbot""#]
+        [r#""a\"\\\nb",master="hand",kind="manual""#, r#""git",master="bot",kind="buildbot""#]
     {
         let name =
             format!(r#"holdfast_changesource_owner{{namespace="small",changesource={owner}}}"#);

@@ -7,4 +7,5 @@ mod mixed;
 mod old_data;
 mod processors;
 mod rolling;
+mod stray_names;
 mod way_back;

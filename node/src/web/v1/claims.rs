@@ -50,6 +50,12 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     if standing.level < level::MOVES {
         return Err(call.node().upgrade_pending().into());
     }
+    if standing.source.is_none() {
+        query::refuse_stray("change source", &turn.source)?;
+    }
+    if standing.master.is_none() {
+        query::refuse_stray("master", &turn.master)?;
+    }
     let _place = end.map(|_| call.begin_waiting()).transpose()?;
     let lease = lease(&turn, standing, ttl_ms, end).await.map_err(reworded)?;
     claim(&turn, lease, end).await.map_err(|error| reworded(leaving_a_lease(error)))

@@ -73,6 +73,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
 
 pub(super) async fn take(call: Call) -> Result<Response> {
     let (target, query) = (Target::of(&call)?, &call.query);
+    query::refuse_stray("lock", &target.name)?;
     let ttl_ms = ttl_ms(query)?.ok_or_else(|| query::missing("ttl", "30s"))?;
     let (want, wait) = (want(query)?, wait::duration(query)?.unwrap_or_default());
     let host = query.text("host").map_or_else(|| call.remote.to_string(), str::to_owned);

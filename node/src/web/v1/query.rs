@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use holdfast_machine::grouped;
 use holdfast_machine::limits::NAME_BYTES_MAX;
+use holdfast_proto::stray;
 
 use super::error::{Error, Result};
 use crate::grpc::access::rules::quoted;
@@ -114,6 +115,11 @@ pub(super) fn checked_name(what: &str, text: &str) -> Result<String> {
     }
     let cause = format!("{what} is {} bytes", grouped(text.len()));
     Err(Error::bad_request(cause, format!("use 1 to {} bytes", grouped(NAME_BYTES_MAX))))
+}
+
+/// Refuses a name with a stray character. `kind` says what it names.
+pub(super) fn refuse_stray(kind: &str, name: &str) -> Result<()> {
+    stray::of_name(kind, name).map_or(Ok(()), |why| Err(Error::bad_request(why, stray::HELP)))
 }
 
 pub(super) fn missing(name: &str, example: &str) -> Error {

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::result::{Failover, check_refused};
-use crate::cluster::local::{LocalCluster, Places};
+use crate::cluster::local::{LocalCluster, Places, chosen};
 use crate::cluster::{CallArgs, Connection, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, print_line};
 use crate::playground::local::patience::{PATIENCE, patiently};
@@ -57,7 +57,7 @@ pub(super) async fn run(places: &Places, ttl: Duration, output: Output) -> Outco
             .cause(format!("{running} of {} nodes run, which is no majority", cluster.nodes.len()))
             .help(format!("start them: holdfast up{}", places.name_flag())));
     }
-    let (endpoints, flag) = (cluster.endpoints(), places.name_flag());
+    let (endpoints, flag) = (chosen::choose(places, &cluster)?, places.name_flag());
     output.note(&format!(
         "this is a demonstration with temporary masters in the namespace {NAMESPACE}; it leaves your masters alone"
     ));

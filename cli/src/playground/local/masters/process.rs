@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use holdfast_client::{ChangeSource, Client, Error};
 
 use crate::cluster::Connection;
-use crate::cluster::local::{LocalCluster, LocalMaster, Lock, Places, ProcessId};
+use crate::cluster::local::{LocalCluster, LocalMaster, Lock, Places, ProcessId, chosen};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::playground::local::control::{self, Ended, STOP_WITHIN};
 use crate::playground::local::patience::PATIENCE;
@@ -35,11 +35,11 @@ const START_WITHIN: Duration = Duration::from_secs(10);
 /// Connects to the masters' namespace. Fails at once if no node runs.
 pub(crate) fn connect(places: &Places) -> Outcome<Connection> {
     let cluster = LocalCluster::require(places)?;
-    if cluster.nodes.iter().all(|node| node.pid().is_none()) {
+    if cluster.is_stopped() {
         return Err(Failure::new(Code::NotRunning, "the local cluster is not running")
             .help(format!("start it: holdfast up{}", places.name_flag())));
     }
-    Ok(Connection::to(cluster.endpoints(), NAMESPACE, CALL_TIMEOUT))
+    Ok(Connection::to(chosen::choose(places, &cluster)?, NAMESPACE, CALL_TIMEOUT))
 }
 
 /// Starts and records a master, and waits until it runs its command or stands in the queue.

@@ -24,7 +24,7 @@ pub(crate) async fn partition(
     for group in parse(groups)? {
         let mut nodes = BTreeSet::new();
         for node in group {
-            nodes.insert(resolve(&cluster, node).await?);
+            nodes.insert(resolve(places, &cluster, node).await?);
         }
         resolved.push(nodes);
     }
@@ -62,7 +62,7 @@ pub(crate) async fn slow(
         )
         .help("to cut a node off: holdfast local partition NODE"));
     }
-    let node = resolve(&cluster, node).await?;
+    let node = resolve(places, &cluster, node).await?;
     give(places, &Order::Slow(node, millis(by)), output).await
 }
 
@@ -95,10 +95,10 @@ fn with_network(places: &Places) -> Outcome<LocalCluster> {
     Ok(cluster)
 }
 
-async fn resolve(cluster: &LocalCluster, node: NodeRef) -> Outcome<u64> {
+async fn resolve(places: &Places, cluster: &LocalCluster, node: NodeRef) -> Outcome<u64> {
     match node {
         NodeRef::Id(id) => cluster.node(id).map(|node| node.id),
-        NodeRef::Leader => nodes::leader(cluster).await,
+        NodeRef::Leader => nodes::leader(places, cluster).await,
     }
 }
 
