@@ -25,7 +25,7 @@ from holdfast._engine import arguments, boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._wire import calls, locks_pb2, state_pb2
-from holdfast.changesources import AnyFence, ChangeSources, LockFence
+from holdfast.changesources import AnyFence, ChangeSources, Fence, LockFence
 from holdfast.errors import (
     Compacted,
     CreationLost,
@@ -153,10 +153,11 @@ class Tenure:
         self.creator = Creator(token, life)
         self._renewals = task.spawn(self._renew(began))
 
-    async def check(self, fence: AnyFence) -> None:
+    async def check(self, fence: AnyFence | None) -> None:
         """Raises the error that the write would get, so that a stale caller runs no callback."""
+        context = self._key.context
         try:
-            await _check_fence(self._key.context, fence)
+            await (_check_inherited(context) if fence is None else _check_fence(context, fence))
         except Unavailable as error:
             raise NotApplied(error.summary, error.attempts, error.header) from error
         if not self.creator.is_live:
@@ -305,6 +306,19 @@ class _Caller:
                 and (event.token is None or event.token >= token)
             ):
                 return None
+
+
+async def _check_inherited(context: Context) -> None:
+    runtime = context.engine.runtime
+    grant = runtime.grant_in(runtime.pool.cluster, context.namespace)
+    if grant is None:
+        return
+    source, token = grant.source, grant.token
+    fence: AnyFence = LockFence(grant.name, token) if source is None else Fence(source, token)
+    try:
+        await _check_fence(context, fence)
+    except StaleFence as error:
+        raise grant.explained(error) from None
 
 
 async def _check_fence(context: Context, fence: AnyFence) -> None:

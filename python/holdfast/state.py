@@ -338,7 +338,8 @@ class State:
                 reached.
             CreationLost: the right was lost before any value was written.
             LimitReached: 1,000 callers are in the queue.
-            StaleFence: the fence of this view has ended. It is also checked before ``create`` runs.
+            StaleFence: the view's fence or an inherited one has ended. It is also checked before
+                ``create`` runs.
         """
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)
@@ -347,8 +348,7 @@ class State:
         if isinstance(tenure, exclusive.Found):
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
         try:
-            if self._fence is not None:
-                await tenure.check(self._fence)
+            await tenure.check(self._fence)
             made = await create(tenure.creator)
             created = await State(context, self._fence).create_under(
                 object_id, name, made, fence=None, token=tenure.creator.token

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Req, Res
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, grants, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
 from holdfast._engine.promise import FullPromise
@@ -45,7 +45,8 @@ class Engine:
     """The connections, session and deadline that all facades of one client share.
 
     Thread-safe. In a forked child or after unpickling, the engine gets new connections and a new
-    session. A pickle has the settings and the path of the credential file, but never the token.
+    session. A pickle has the settings and the path of the credential file, but never the token or
+    the grants: it inherits those of the process that loads it.
 
     Args:
         endpoints: initial nodes, as ``host:port``; others are learned from their answers.
@@ -54,10 +55,12 @@ class Engine:
             86,400. A write never takes longer than half of it.
         credential: the path of a credential file; None for plain text. Its endpoints are used if
             there are no others.
-        connected_as: an engine whose connections it shares.
+        connected_as: an engine whose connections and grants it shares.
+        inherits_grants: whether writes inherit the fences in the environment; see ``grants``.
 
     Raises:
         TypeError, ValueError: a time is not a number, or no call could succeed within ``deadline``.
+        BadRequest: the grants are malformed.
     """
 
     takes_any_name = False
@@ -71,6 +74,7 @@ class Engine:
         session_idle: float,
         credential: str | None = None,
         connected_as: Engine | None = None,
+        inherits_grants: bool = False,
     ) -> None:
         self.endpoints = tuple(endpoints)
         self.credential = credential
@@ -79,6 +83,8 @@ class Engine:
             raise ValueError(f"deadline is {deadline}; a call needs more than 0 seconds")
         self.session_idle = arguments.seconds("session_idle", session_idle)
         self._connected_as = connected_as
+        self._inherits_grants = inherits_grants
+        self._grants = grants.from_environment() if inherits_grants else ()
         # The engines of leases (None), and of turns by their idle time. `setdefault` needs no lock.
         self._for_leases: dict[float | None, Engine] = {}
         # Keyed by process id, so that a fork needs no lock. A child keeps its parent's runtime but
@@ -86,7 +92,12 @@ class Engine:
         self._runtimes: dict[int, Runtime] = {}
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**self.__dict__, "_runtimes": {}, "_for_leases": {}}
+        return {**self.__dict__, "_runtimes": {}, "_for_leases": {}, "_grants": ()}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self.__dict__.update(state)
+        # The pickles of releases up to 0.11.0 lack this field.
+        self._grants = grants.from_environment() if state.get("_inherits_grants") else ()
 
     def read(
         self,
@@ -267,7 +278,9 @@ class Engine:
             other = None if self._connected_as is None else self._connected_as.runtime
             parents = list(self._runtimes.values())
             parent = parents[-1] if parents else None
-            made = Runtime(self.endpoints, self.session_idle, other, parent, self.credential)
+            made = Runtime(
+                self.endpoints, self.session_idle, other, parent, self.credential, self._grants
+            )
             made.takes_any_name = self.takes_any_name if other is None else other.takes_any_name
             runtime = self._runtimes.setdefault(pid, made)
         return runtime

@@ -16,12 +16,13 @@ from holdfast._call import Req, Res
 from holdfast._engine import answer, task
 from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
-from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpired
+from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpired, StaleFence
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from holdfast._call import Call
+    from holdfast._engine.grants import Grant
     from holdfast._engine.runtime import Runtime
     from holdfast._engine.session import Seq
 
@@ -31,15 +32,22 @@ class Pending(Generic[Req, Res]):
 
     Its request must not be changed while it is undecided. It is abandoned when it is
     garbage-collected. It belongs to the process that began it, because a session never crosses a
-    fork.
+    fork. With a grant, it carries that grant's fence.
     """
 
     def __init__(
-        self, runtime: Runtime, call: Call[Req, Res], request: Req, seq: Seq, deadline: float
+        self,
+        runtime: Runtime,
+        call: Call[Req, Res],
+        request: Req,
+        seq: Seq,
+        deadline: float,
+        grant: Grant | None = None,
     ) -> None:
         self._runtime = runtime
         self._call = call
-        self._request = request
+        self._request = request if grant is None else grant.fenced(request)
+        self._grant = grant
         self._seq = seq
         self._deadline = deadline
         self._may_have_left = False
@@ -119,6 +127,8 @@ class Pending(Generic[Req, Res]):
                 if error.is_session_gone:
                     session.mark_gone()
                     raise _expired(session.id, error) from error
+                if self._grant is not None and isinstance(error, StaleFence):
+                    raise self._grant.explained(error) from None
             elif answer.tells_of_lost_session(error) or self.is_cluster_gone:
                 self._seq.give_up()
             raise

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Callable, TypeVar
 
-from holdfast._engine import attempts, clock, loop, rpc, stray, task
+from holdfast._engine import attempts, clock, grants, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Plan, Run
 from holdfast._engine.ending import Ends
@@ -67,6 +67,7 @@ class Runtime:
         connected_as: Runtime | None,
         parent: Runtime | None = None,
         credential: str | None = None,
+        inherited: Sequence[grants.Grant] = (),
     ) -> None:
         self.pid = os.getpid()
         # Keeps the owner of the connections alive.
@@ -90,6 +91,11 @@ class Runtime:
         )
         """Called with the change source and the token of a refused fence, before the writer is."""
         self._token_changes = self.pool.token_changes
+        self._grants: Sequence[grants.Grant] = connected_as._grants if connected_as else inherited
+
+    def grant_in(self, cluster: str, namespace: str) -> grants.Grant | None:
+        """The grant whose fence a write without one inherits at this moment."""
+        return grants.innermost(self._grants, cluster, namespace)
 
     def is_astray(self, cluster: str | None) -> bool:
         """Whether a call bound to this cluster can never be carried out."""
@@ -166,7 +172,11 @@ class Runtime:
             self._check(cluster)
             until = deadline.at_most(session.call_seconds_max)
             seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
-        return Pending(self, call, request, seq, deadline.remaining())
+        grant = None
+        # Only the session tells the cluster of a client's first write.
+        if self._grants and call in grants.WRITES and not request.HasField("fence"):
+            grant = self.grant_in(session.cluster, request.namespace)  # type: ignore[attr-defined]
+        return Pending(self, call, request, seq, deadline.remaining(), grant)
 
     async def write_attempts(
         self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline

@@ -384,7 +384,13 @@ class ClientFacade:
         path = path_of(credential)
         self.namespace = chosen_namespace(namespace, path)
         initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
-        self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
+        self.engine = Engine(
+            initial,
+            deadline=deadline,
+            session_idle=session_idle,
+            credential=path,
+            inherits_grants=endpoints is None,
+        )
         self.context = Context(self.engine, self.namespace)
 
     def in_namespace(self: Self, namespace: str) -> Self:
