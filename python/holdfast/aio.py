@@ -27,8 +27,8 @@ from holdfast import (
 )
 from holdfast._engine import task
 from holdfast._engine.task import wait
+from holdfast._facade import event_loop, waking
 from holdfast._facade import json_object as _json_object
-from holdfast._facade import waking
 from holdfast._facade.entering import Opening, enterable
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
@@ -542,6 +542,7 @@ class Standby(Facade[_standby.Standby]):
         """
         with self._core.running(work) as run:
             try:
+                event_loop.watch(run, asyncio.get_running_loop())
                 return await _take_turns(run, work)
             finally:
                 await waking.wrap(run.leave())
@@ -549,11 +550,14 @@ class Standby(Facade[_standby.Standby]):
     def start(self, work: Callable[[Turn], Awaitable[object]]) -> StandbyHandle:
         """See ``holdfast.client.Standby.start``.
 
-        The master is a task of the running event loop, and also ends with ``asyncio.run``. As in
-        any task, ``SystemExit`` in the work ends the event loop.
+        The master is a task of the running event loop. It also ends with ``asyncio.run``, or when
+        the loop is closed. If the loop does not run for one ttl, the master cancels its work and
+        releases, and stands by again when the loop does. As in any task, ``SystemExit`` and
+        ``KeyboardInterrupt`` in the work end the event loop.
         """
         loop = asyncio.get_running_loop()
         run = _background.add(self._core, work)
+        event_loop.watch(run, loop)
 
         def note_end(ended: asyncio.Task[Any]) -> None:
             _workers.discard(ended)
@@ -617,11 +621,13 @@ async def _perform(
 
     working = asyncio.ensure_future(admitted())
     _started(turn.cancelled.wait()).add_done_callback(lambda _: working.cancel())
+    run.is_awaiting_work = True
     while not working.done():
         try:
             await _End(working, cancel)
         except asyncio.CancelledError as error:
             run.cancel(error)
+    run.is_awaiting_work = False
     return working.result()
 
 

@@ -32,7 +32,7 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
-from holdfast._lease import background
+from holdfast._lease import background, uwsgi
 from holdfast._lease import named_lock as _named_lock
 from holdfast._lease import standby as _standby
 from holdfast._lease import turn as _turn
@@ -551,19 +551,25 @@ class Standby(Facade[_standby.Standby]):
         exits. A forked child does not inherit it. Work that blocks runs on a daemon thread.
 
         Raises:
-            RuntimeError: this standby is already running.
+            RuntimeError: this standby is already running, or uWSGI is loading the application
+                without ``lazy-apps``, or before it applies ``gevent-monkey-patch``.
         """
         if inspect.iscoroutinefunction(work):
             raise TypeError(_ASYNC_WORK)
         run = _background.add(self._core, work)
 
+        def perform(turn: Turn) -> object:
+            uwsgi.at_exit(_stop_at_exit)  # The application may have replaced the hook since.
+            return work(turn)
+
         def serve() -> None:
             with run.serving():
-                _take_turns(run, work)
+                _take_turns(run, perform)
 
         # The last handler runs first, so the work ends before others close what it uses.
         atexit.unregister(_stop_at_exit)
         atexit.register(_stop_at_exit)
+        uwsgi.at_exit(_stop_at_exit)
         try:
             run.thread = threading.Thread(target=serve, name="holdfast-standby", daemon=True)
             run.thread.start()
@@ -593,10 +599,14 @@ class StandbyHandle(HandleFacade):
         After half of the ttl, the work is cancelled if it can be, and the calls of its turn fail.
         If it still runs a second later, this logs an error and returns. The master then keeps the
         change source until the work or the process ends.
+
+        A signal handler may call it. If that has interrupted ``logging``, this waits a second at
+        most, and in gevent's hub not at all. The stop then completes after the handler returns.
+        No call waits longer than half of the ttl and 4 seconds.
         """
         settled = background.stop([self._core])
         if threading.current_thread() is not self._core.thread:
-            waiting.finish(settled)
+            waiting.finish(settled, self._core.stop_seconds_max)
 
     def __enter__(self) -> StandbyHandle:
         return self
@@ -617,17 +627,22 @@ def _take_turns(run: _standby.Run[T], work: Callable[[Turn], T]) -> T | None:
 
 
 def _stop_at_exit() -> None:
-    waiting.finish(_background.stop_all())
+    seconds = _background.stop_seconds_max
+    waiting.finish(_background.stop_all(), seconds)
 
 
 class Client(ClientFacade):
     """A client of one cluster, for programs that block.
 
     Threads can share a client. A forked child process opens its own connections and session.
-    Connects with the first call. The constructor fails only for a wrong type, a deadline of 0, or
+    Connects with the first call. The constructor fails for a wrong type, a deadline of 0, or
     an empty namespace or ``HOLDFAST_ENDPOINTS`` (``BadRequest``); an invalid address or credential
     file is reported by the first call. A pickled client has the settings and the path of the
     credential file, and opens its own connections and session.
+
+    Under ``holdfast lock`` or ``holdfast changesource claim``, a client without ``endpoints`` gives
+    each unfenced write of a value or a variable the fence of the innermost grant in its cluster and
+    namespace. It reads ``HOLDFAST_GRANTS`` now, and raises ``BadRequest`` if that is malformed.
 
     Args:
         endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in

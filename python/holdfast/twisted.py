@@ -512,7 +512,8 @@ class Standby(Facade[_standby.Standby]):
         """See ``holdfast.client.Standby.start``.
 
         The work runs on the reactor's thread. The reactor's shutdown stops the master, and waits
-        for that.
+        for that. If the reactor does not take a turn up within one ttl, the master releases, and
+        stands by again when the reactor runs.
         """
         _stop_at_shutdown()
         run = _background.add(self._core, work)
@@ -580,6 +581,7 @@ async def _perform(run: _standby.Run[Any], turn: _turn.Turn, work: Callable[[Tur
     outcome: list[Any] = []
     working.addBoth(outcome.append)
     deferred_of(task.start(turn.cancelled.wait())).addCallback(lambda _: working.cancel())
+    run.is_awaiting_work = True
     while not outcome:
         ended: Deferred[None] = Deferred()
         working.addCallback(ended.callback)
@@ -588,6 +590,7 @@ async def _perform(run: _standby.Run[Any], turn: _turn.Turn, work: Callable[[Tur
         except CancelledError as error:
             run.cancel(error)
             working.cancel()
+    run.is_awaiting_work = False
     if isinstance(outcome[0], Failure):
         outcome[0].raiseException()
     return outcome[0]

@@ -289,9 +289,9 @@ def can_wait() -> bool:
     """Whether the loop keeps running while this thread waits for it.
 
     It does not if this is the loop's thread, or if interpreter shutdown stopped it mid-round. Under
-    gevent the loop is a greenlet of this thread, and no wait returns during shutdown.
+    gevent the loop is a greenlet of this thread, and no wait returns in the hub or during shutdown.
     """
-    if is_current():
+    if is_current() or green.is_hub():
         return False
     if not sys.is_finalizing():
         return True
@@ -300,13 +300,19 @@ def can_wait() -> bool:
 
 def check_can_wait() -> None:
     """Raises RuntimeError unless :func:`can_wait`."""
+    if can_wait():
+        return
     if is_current():
         raise RuntimeError(
             "a blocking call of holdfast cannot run on holdfast's own thread, where __del__ and "
             "logging handlers may run; make the call from another thread"
         )
-    if not can_wait():
-        raise RuntimeError("the interpreter is ending; make the last calls of holdfast in atexit")
+    if green.is_hub():
+        raise RuntimeError(
+            "a blocking call of holdfast cannot run in gevent's hub, where signal handlers run; "
+            "use gevent.signal_handler or gevent.spawn"
+        )
+    raise RuntimeError("the interpreter is ending; make the last calls of holdfast in atexit")
 
 
 def take(items: queue.SimpleQueue[T], seconds: float | None = None) -> T:
@@ -321,13 +327,13 @@ def take(items: queue.SimpleQueue[T], seconds: float | None = None) -> T:
         here()._stand_in(items, _LAST_CALL_SECONDS)
         if items.empty():
             raise RuntimeError("the interpreter is ending, and a call of holdfast got no answer")
-    if seconds is not None or threading.get_ident() != threading.main_thread().ident:
-        return items.get(timeout=None if seconds is None else max(seconds, 0.0))
-    while True:
+    left = math.inf if seconds is None else seconds
+    while left > _SIGNAL_SECONDS and threading.get_ident() == threading.main_thread().ident:
         try:
             return items.get(timeout=_SIGNAL_SECONDS)
         except queue.Empty:
-            pass
+            left -= _SIGNAL_SECONDS
+    return items.get(timeout=None if seconds is None else max(left, 0.0))
 
 
 def let_rest() -> None:

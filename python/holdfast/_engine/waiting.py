@@ -6,7 +6,12 @@ may raise or make a call at any moment, as during any blocking call.
 
 from __future__ import annotations
 
+import concurrent.futures
+import inspect
+import logging
+import math
 import queue
+import traceback
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
@@ -20,6 +25,10 @@ if TYPE_CHECKING:
     _Call = Callable[..., Awaitable[bytes]]
 
 T = TypeVar("T")
+
+_LOGGING_MAX = 1.0
+"""Longest wait for a cleanup inside ``logging``, in seconds. The loop's thread may need the lock of
+a log handler that this thread has, and renews no lease until it gets it."""
 
 
 def run(operation: task.Make[T], undo: Callable[[T], object] | None = None) -> T:
@@ -47,13 +56,18 @@ def result_of(future: Future[T]) -> T:
         future.cancel()
 
 
-def finish(future: Future[Any]) -> None:
-    """Waits for a cleanup operation, which continues even if this thread is interrupted.
+def finish(future: Future[Any], seconds: float = math.inf) -> None:
+    """Waits for a cleanup operation, which continues if this thread is interrupted or gives up.
 
     Returns at once if this thread cannot wait: the garbage collector runs ``__del__`` on any
-    thread.
+    thread. Gives up after ``seconds``, and sooner in a signal handler that has interrupted a log
+    call.
     """
-    if loop.can_wait():
+    if not loop.can_wait():
+        return
+    if _ends_within(future, _LOGGING_MAX) or (
+        not _is_logging() and _ends_within(future, seconds - _LOGGING_MAX)
+    ):
         future.result()
 
 
@@ -87,6 +101,19 @@ def with_callbacks(operation: Callable[[_Call], Coroutine[Any, Any, T]]) -> T:
     except BaseException:
         _give_up(promise, None)
         raise
+
+
+def _ends_within(future: Future[Any], seconds: float) -> bool:
+    try:
+        future.exception(None if seconds == math.inf else seconds)
+    except concurrent.futures.TimeoutError:
+        return False
+    return True
+
+
+def _is_logging() -> bool:
+    frames = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_globals is vars(logging) for frame, _ in frames)
 
 
 def _give_up(promise: Promise[T], undo: Callable[[T], object] | None) -> None:

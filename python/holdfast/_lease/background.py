@@ -8,7 +8,7 @@ gone.
 Invariants:
 - Those of ``standby``. So work that outlasts a stop keeps the change source.
 - A master that pauses has no lease, so another process can take its name.
-- A worker that ends without a stop is logged, and stops the run.
+- A worker that ends without a stop, or whose event loop is closed, is logged and stops the run.
 - The status only reads fields and the clock. Any thread or signal handler may ask for it.
 """
 
@@ -22,7 +22,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import boottime, task
-from holdfast._lease.candidate import ANSWER_MAX
+from holdfast._lease import uwsgi
 from holdfast._lease.standby import Run
 from holdfast.errors import HoldfastError
 from holdfast.standby import StandbyStatus
@@ -47,6 +47,9 @@ _STOP_SHARE = 0.5
 """A stop gives the work this share of the ttl."""
 _UNWIND_MAX = 1.0
 """How long a stop waits for work that it has cut off, in seconds."""
+_LATE_MAX = 1.0
+"""How long a blocking stop waits beyond the limits that the package's thread keeps, in seconds."""
+_CANCELLED = "its task was cancelled, as at the end of an event loop"
 
 
 class Started:
@@ -59,8 +62,9 @@ class Started:
         """Begins a run. Its worker must call :meth:`Background.quit` when it ends.
 
         Raises:
-            RuntimeError: the standby is already running.
+            RuntimeError: the standby is already running, or uWSGI is about to fork or patch.
         """
+        uwsgi.check_start()
         run = Background(standby.settings)
 
         async def supervise() -> None:
@@ -83,6 +87,11 @@ class Started:
     def stop_all(self) -> Future[None]:
         """Stops all runs together, as :func:`stop`."""
         return stop(self._runs.copy())
+
+    @property
+    def stop_seconds_max(self) -> float:
+        """How long a thread waits for :meth:`stop_all`."""
+        return max((run.stop_seconds_max for run in self._runs.copy()), default=0.0)
 
 
 def stop(runs: Collection[Background]) -> Future[None]:
@@ -129,6 +138,7 @@ class Background(Run[Any]):
         self._backoff = Backoff()
         self._is_pausing = False
         self._interruption: str | None = None
+        self._absence: str | None = None
         self._has_quit: task.Signal[bool] = task.Signal()
 
     @property
@@ -148,10 +158,15 @@ class Background(Run[Any]):
     def last_error(self) -> str | None:
         if self.pid != os.getpid():
             return f"it runs in process {self.pid}; start it after the fork"
-        if self._interruption is not None:
-            return self._interruption
+        if why := self._interruption or self._absence:
+            return why
         outage = None if self._is_pausing else self._candidate.outage
         return self._backoff.error(boottime.now()) if outage is None else _described(outage)
+
+    @property
+    def stop_seconds_max(self) -> float:
+        """How long a thread waits for a stop, even if the package's thread is held up."""
+        return self._settings.ttl * _STOP_SHARE + _UNWIND_MAX + self.leave_seconds_max + _LATE_MAX
 
     @contextlib.contextmanager
     def serving(self) -> Iterator[None]:
@@ -166,12 +181,15 @@ class Background(Run[Any]):
     def quit(self, error: BaseException | None) -> None:
         """Tells that the worker has ended: by this error, else by a stop or a cancellation."""
         if self.pid == os.getpid():
-            self._note_interruption(error)
-            self.stop()
-            self._has_quit.tell(True)
+            self.end_without_worker(_CANCELLED if error is None else _described(error))
+
+    def end_without_worker(self, why: str) -> None:
+        self._note_interruption(why)
+        self.stop()
+        self._has_quit.tell(True)
 
     def cancel(self, cancellation: BaseException) -> None:
-        self._note_interruption(None)
+        self._note_interruption(_CANCELLED)
         super().cancel(cancellation)
 
     async def end_after_stop(self) -> None:
@@ -190,11 +208,12 @@ class Background(Run[Any]):
         await self._left()
 
     async def _seek(self) -> Turn:
+        if self._absence is not None:
+            self._backoff.note(self._absence, boottime.now())
+            self._absence = None
         while True:
             if self._is_pausing:
-                # The candidate repeats a release that fails here.
-                with contextlib.suppress(TimeoutError, HoldfastError):
-                    await task.within(ANSWER_MAX, task.start(self._candidate.leave()))
+                await self._release()
                 await task.sleep(self._backoff.pause)
                 self._candidate.note(StandbyStatus.CONNECTING)
                 self._is_pausing = False
@@ -208,7 +227,7 @@ class Background(Run[Any]):
 
     def _outlasts(self, turn: Turn, error: BaseException) -> bool:
         # Ctrl-C is meant for the program. A worker's coroutine is closed when the interpreter ends.
-        if isinstance(error, (KeyboardInterrupt, GeneratorExit)) and self._cancellation is None:
+        if self.is_awaiting_work:
             return False
         if turn.is_stopping or self._is_last:
             self._log_late(error)
@@ -227,10 +246,13 @@ class Background(Run[Any]):
         message, name = "master %s %s, and pauses for %g s: %s", self._settings.master
         log.error(message, name, what, self._backoff.pause, text, exc_info=traced)
 
-    def _note_interruption(self, error: BaseException | None) -> None:
+    def _note_absence(self, why: str) -> None:
+        self._absence, self._is_pausing = why, True
+        super()._note_absence(why)
+
+    def _note_interruption(self, why: str) -> None:
         if not self._is_last:
-            cancelled = "its task was cancelled, as at the end of an event loop"
-            self._interruption = why = cancelled if error is None else _described(error)
+            self._interruption = why
             log.warning("master %s ends without a stop: %s", self._settings.master, why)
 
 

@@ -6,6 +6,7 @@ that only a stop ends.
 
 Invariants:
 - The change source is released only while no work runs, also if the client is closed.
+- A turn that no worker attends for one ttl is released. The run goes on when its worker returns.
 - A run belongs to one process. A forked child neither stops it nor releases anything.
 - An error that ends a run is also logged, because nobody may be waiting for that run.
 """
@@ -16,10 +17,11 @@ import contextlib
 import logging
 import os
 import threading
+from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast._engine import arguments, task
-from holdfast._lease.candidate import Candidate, Settings
+from holdfast._engine import arguments, loop, task
+from holdfast._lease.candidate import ANSWER_MAX, Candidate, Settings
 from holdfast.errors import HoldfastError, LeaseLost, StaleFence
 
 if TYPE_CHECKING:
@@ -110,6 +112,8 @@ class Run(Generic[T]):
         """The thread of the work."""
         self.work_task: object = None
         """The task of the work, under asyncio."""
+        self.is_awaiting_work = False
+        """Set while an asynchronous worker waits. An error then does not come from the work."""
         self._settings = settings
         self._candidate = Candidate(settings, waits_for_name=self._WAITS_FOR_NAME)
         self._seeking: Future[Turn | None] = task.done(None)
@@ -117,6 +121,17 @@ class Run(Generic[T]):
         self._cancellation: BaseException | None = None
         self._leaving: Future[None] | None = None
         self._forget: Callable[[], None] = lambda: None
+        # The time limit for taking a turn up, and the release of a turn that has no worker.
+        self._unattended: list[Future[None] | loop.Timer] = []
+
+    @property
+    def settings(self) -> Settings:
+        return self._settings
+
+    @property
+    def leave_seconds_max(self) -> float:
+        """How long the last release may take."""
+        return _LEAVE_MAX
 
     def end_with_client(self) -> None:
         """Makes closing the client, and the exit of the program, stop this run."""
@@ -137,16 +152,33 @@ class Run(Generic[T]):
 
     async def next_turn(self) -> Turn | None:
         """Ends the last turn, and waits for the next one. None: the run is over."""
+        self._attend()
         if self._is_last:
             return None
         self._seeking = task.start(task.unless(self._stopped, self._seek))
-        return await task.wait(self._seeking)
+        turn = await task.wait(self._seeking)
+        if turn is not None:
+            check = partial(self._check_taken_up, turn)
+            self._unattended.append(loop.here().call_later(self._settings.ttl, check))
+        return turn
 
     def admit(self, turn: Turn) -> None:
         """Called right before the work, which a busy event loop may reach long after the grant."""
-        turn.is_working = True
+        turn.is_taken_up = turn.is_working = True
         if self._is_last or turn.is_stopping:
             raise _TooLate
+
+    def release_unattended(self, why: str) -> None:
+        """Gives back the current turn, whose work cannot run. On the loop's thread only."""
+        if self._candidate.turn is not None and self._seeking.done():
+            self._note_absence(why)
+            self._unattended.append(task.spawn(self._release()))
+
+    def end_without_worker(self, why: str) -> None:
+        """Ends a run whose worker can never run again. On the loop's thread only."""
+        if not self._is_last:
+            log.error("master %s ends without a stop: %s", self._settings.master, why)
+        self.leave()
 
     @contextlib.contextmanager
     def judging(self, turn: Turn, *cancelled: type[BaseException]) -> Iterator[None]:
@@ -187,6 +219,26 @@ class Run(Generic[T]):
             log.error("master %s cannot stand by, and ends: %s", self._settings.master, error)
             raise
 
+    def _check_taken_up(self, turn: Turn) -> None:
+        why = f"its event loop or thread has not started the work within {self._settings.ttl:g} s"
+        if not turn.is_taken_up:
+            turn.ask(why)
+        # Only now, because `admit` sets this before it looks for a request to stop.
+        if not turn.is_taken_up:
+            self.release_unattended(why)
+
+    def _note_absence(self, why: str) -> None:
+        log.error("master %s releases %s: %s", self._settings.master, self._settings.source, why)
+
+    def _attend(self) -> None:
+        while self._unattended:
+            self._unattended.pop().cancel()
+
+    async def _release(self) -> None:
+        # If this fails, the lease is no longer renewed, and the next turn repeats the release.
+        with contextlib.suppress(TimeoutError, HoldfastError):
+            await task.within(ANSWER_MAX, task.start(self._candidate.leave()))
+
     def _outlasts(self, turn: Turn, error: BaseException) -> bool:
         """Logs an error of the work; returns whether the run goes on."""
         if isinstance(error, (KeyboardInterrupt, SystemExit, GeneratorExit)):
@@ -224,6 +276,7 @@ class Run(Generic[T]):
     async def _leave(self) -> None:
         # After a stop from another thread, the search for a turn may end a round later.
         await task.first(self._seeking)
+        self._attend()
         try:
             await task.within(_LEAVE_MAX, task.start(self._candidate.leave()))
             log.info("master %s has stopped", self._settings.master)

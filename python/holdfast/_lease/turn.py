@@ -62,6 +62,8 @@ class Turn:
         on_overdue: Callable[[], object] | None,
     ) -> None:
         self.claim = claim
+        self.is_taken_up = False
+        """Whether the thread of the work has got this turn."""
         self.is_working = False
         """Set by the thread of the work."""
         self.cancelled: task.Signal[bool] = task.Signal()

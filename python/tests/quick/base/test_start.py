@@ -9,6 +9,7 @@ import gc
 import json
 import logging
 import queue
+import signal
 import sys
 import threading
 from concurrent.futures import Future
@@ -16,7 +17,7 @@ from concurrent.futures import Future
 import pytest
 
 from holdfast import LimitReached, StaleFence, StandbyStatus, aio
-from holdfast._engine import task
+from holdfast._engine import loop, task, waiting
 from holdfast._lease import background, gate, rival
 from holdfast._lease import standby as _standby
 from holdfast.instance import Instance
@@ -26,7 +27,7 @@ from tests.support.claims import Source
 from tests.support.cluster import wait_until
 from tests.support.flavours import Asyncio, Blocking, Twisted, got, in_flavours, until
 from tests.support.fork import in_child
-from tests.support.scale import HANG, NEVER, bound
+from tests.support.scale import HANG, NEVER, bound, lasting
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +101,8 @@ class UnprintableError(Exception):
 async def test_no_end_of_the_work_ends_the_master(flavour, own, monkeypatch, caplog):
     monkeypatch.setattr(background, "_PAUSE_FIRST", 0.001)
     ends = [ValueError("bad"), None, UnprintableError(), StaleFence("STALE_FENCE", "another's")]
+    # Under asyncio, it ends the event loop.
+    ends += [GeneratorExit(), ValueError() if isinstance(flavour, Asyncio) else KeyboardInterrupt()]
     ends += [SystemExit(3)] if isinstance(flavour, Blocking) else [flavour.Cancelled()]
     tokens = []
 
@@ -123,7 +126,9 @@ async def test_no_end_of_the_work_ends_the_master(flavour, own, monkeypatch, cap
             (0.002, "the work returned unasked; end it with turn.wait_stopping()"),
             (0.004, "UnprintableError"),
             (0.008, "StaleFence: another's"),
-            (0.016, last),
+            (0.016, "GeneratorExit"),
+            (0.032, type(ends[-2]).__name__),
+            (0.064, last),
         ]
     ]
 
@@ -343,6 +348,130 @@ def test_the_end_of_the_event_loop_is_logged(cluster, client, source, caplog, st
     assert "its task was cancelled" in master.last_error
     assert caplog.text.count("master m ends without a stop") == 1
     assert not has_lease(client)
+
+
+@pytest.fixture
+def event_loop():
+    event_loop = asyncio.new_event_loop()
+    yield event_loop
+    if not event_loop.is_closed():
+        event_loop.run_until_complete(aio._UnderWay(aio._background.stop_all()))
+        event_loop.close()
+    for left in asyncio.all_tasks(event_loop):
+        left._log_destroy_pending = False  # It would be logged during some later test.
+
+
+def run_until(event_loop, condition):
+    event_loop.run_until_complete(until(Asyncio(), condition))
+
+
+def start_on(event_loop, standby, work):
+    async def start():
+        return standby.start(work)
+
+    return event_loop.run_until_complete(start())
+
+
+@pytest.mark.parametrize("status", ["standing_by", "owner"])
+def test_a_closed_event_loop_ends_the_master(
+    cluster, client, source, event_loop, monkeypatch, caplog, status
+):
+    monkeypatch.setattr("holdfast._facade.event_loop._POLL_MAX", 0.01)
+    if status == "standing_by":
+        source.add_rival()
+    standby = aio.Client(cluster.endpoints, namespace=client.namespace).standby("s", "m", ttl=NEVER)
+    master = start_on(event_loop, standby, idle)
+    run_until(event_loop, lambda: master.status == status)
+    event_loop.close()
+    reach(master, "stopped")
+    assert (master.last_error, has_lease(client)) == ("its event loop was closed", False)
+    assert "master m ends without a stop: its event loop was closed" in caplog.text
+
+
+def test_an_abandoned_event_loop_loses_its_turn_until_it_runs_again(
+    cluster, client, source, event_loop, monkeypatch, caplog
+):
+    monkeypatch.setattr(background, "_PAUSE_FIRST", 0.001)
+    steps, ttl = [], lasting(0.5)
+
+    async def work(turn):
+        steps.append(turn.fence.token)
+        await (asyncio.Future() if len(steps) == 1 else turn.wait_stopping())
+
+    standby = aio.Client(cluster.endpoints, namespace=client.namespace).standby("s", "m", ttl=ttl)
+    master = start_on(event_loop, standby, work)
+    run_until(event_loop, lambda: steps)
+    wait_until(lambda: not has_lease(client), "it has released")
+    why = f"its event loop has not run for {ttl:g} s"
+    assert (master.status, master.last_error, source.token) == ("pausing", why, None)
+    assert errors(caplog) == [f"master m releases s: {why}"]
+    run_until(event_loop, lambda: len(steps) == 2)
+    assert steps[0] < steps[1] == source.token
+
+
+@in_flavours(Twisted)
+async def test_a_grant_that_no_worker_takes_up_is_released(
+    flavour, own, client, monkeypatch, caplog
+):
+    monkeypatch.setattr(background, "_PAUSE_FIRST", 0.001)
+    ttl, tokens = lasting(0.5), []
+    master = own.standby("s", "m", ttl=ttl).start(idle)
+    running = own.standby("other", "n", ttl=ttl).run(lambda turn: tokens.append(turn.fence.token))
+
+    def is_released():
+        leases = [one.lease_id for one in client.masters.list_masters()]
+        return len(errors(caplog)) == 2 and not any(leases)
+
+    wait_until(is_released, "both have released")  # This blocks the reactor.
+    why = f"its event loop or thread has not started the work within {ttl:g} s"
+    assert (master.status, master.last_error, tokens) == ("pausing", why, [])
+    assert f"master n releases other: {why}" in errors(caplog)
+    await running
+    await until(flavour, lambda: master.status == "owner")
+    assert len(tokens) == 1
+    await master.stop()
+
+
+# guarantee: fork-and-signal-safety
+@pytest.mark.parametrize("call", ["stop", "close"])
+def test_a_signal_handler_stops_the_master_while_its_thread_logs(
+    client, source, monkeypatch, caplog, call
+):
+    class Interrupted(logging.Handler):
+        def emit(self, record):
+            if record.msg == "interrupted":
+                signal.raise_signal(signal.SIGUSR1)
+                statuses.append(master.status)
+
+    caplog.set_level(logging.INFO, "holdfast")
+    monkeypatch.setattr(waiting, "_LOGGING_MAX", 0.01)
+    monkeypatch.setattr(background.log, "handlers", [Interrupted()])
+    master, statuses = client.standby("s", "m", ttl=NEVER).start(idle), []
+    reach(master, "owner")
+    stop = master.stop if call == "stop" else client.close
+    before = signal.signal(signal.SIGUSR1, lambda *_: stop())
+    try:
+        background.log.info("interrupted")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    reach(master, "stopped")
+    assert (len(statuses), source.token) == (1, None)
+    assert statuses != ["stopped"], "the package's thread has waited for the log handler"
+
+
+def test_a_stop_waits_only_so_long_for_the_packages_thread(client, source, monkeypatch):
+    master, may_go_on = client.standby("s", "m", ttl=NEVER).start(idle), threading.Event()
+    reach(master, "owner")
+    loop.here().call_soon(lambda: may_go_on.wait(HANG))
+    with monkeypatch.context() as patch:
+        patch.setattr(_standby, "_LEAVE_MAX", 0)
+        for name in ("_STOP_SHARE", "_UNWIND_MAX"):
+            patch.setattr(background, name, 0)
+        master.stop()
+    assert master.status == "stopping"
+    may_go_on.set()
+    reach(master, "stopped")
+    assert source.token is None
 
 
 # guarantee: fork-and-signal-safety

@@ -41,3 +41,31 @@ def test_thread_pool_and_greenlets_share_a_client(run, first):  # noqa: F811
         say(sorted(one.get() for one in counting))
     """
     assert run(program, PATCH) == ["[2, 3, 4, 5]", "handler"]
+
+
+def test_a_signal_handler_begins_a_stop_and_is_refused_other_calls(run, client):  # noqa: F811
+    program = """
+        import signal
+
+        def handle(*_):
+            say(gevent.getcurrent() is gevent.get_hub())
+            master.stop()
+            say(master.status)
+            try:
+                client.locks.get("job")
+            except RuntimeError as error:
+                say("gevent.signal_handler" in str(error))
+
+        def reach(status):
+            while master.status != status:
+                gevent.sleep(0.01)
+
+        client = connect()
+        master = client.standby("s", "m", ttl=600).start(lambda turn: turn.wait_stopping())
+        reach("owner")
+        signal.signal(signal.SIGTERM, handle)
+        gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
+        reach("stopped")
+    """
+    assert run(program, PATCH) == ["True", "stopping", "True", "handler"]
+    assert not any(one.lease_id for one in client.masters.list_masters())
