@@ -74,7 +74,7 @@ def test_removed_is_gone(open_store):
     store.remove(ids[1])
     with pytest.raises(gc3libs.exceptions.LoadError):
         store.load(ids[1])
-    assert sorted(store.list()) == [ids[0], ids[2]]
+    assert sorted(map(str, store.list())) == sorted(map(str, [ids[0], ids[2]]))
 
 
 # guarantee: atomic-saves
