@@ -6,7 +6,8 @@ option ``-u`` of a session-based script. GC3Pie's own tools do not import it; th
 ``holdfast-gc3`` runs them with these stores registered.
 
 ``store`` and ``errors`` define the store and its errors, and ``failures`` makes GC3Pie's programs
-report them. ``moving`` moves tasks from other stores. ``launcher`` is the command.
+report them. ``moving`` moves tasks from other stores. ``launcher`` is the command, and ``index``
+keeps its tools from dropping tasks.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import sys
 from gc3utils.frontend import main as run_tool
 
 from holdfast.gc3.failures import FATAL, explain, install_in_tools
+from holdfast.gc3.index import protect_from_tools
 from holdfast.gc3.moving import move
 from holdfast.persistence.errors import StoreError
 from holdfast.persistence.uri import refuse_near_uri
@@ -60,6 +61,7 @@ def main() -> int:
     if arguments[0] == "move":
         return _move(arguments[1:])
     install_in_tools()
+    protect_from_tools()
     status: int | None = run_tool()
     return status or 0
 

@@ -17,7 +17,7 @@ from gc3libs.session import Session
 from tests.support.cluster import wait_until
 from tests.support.scale import bound
 from tests.system.gc3 import script
-from tests.system.gc3.tasks import Job
+from tests.system.gc3.tasks import Echo, Job
 
 PACKAGE = Path(__file__).parents[3]
 LAUNCH = [sys.executable, str(PACKAGE / "data/scripts/holdfast-gc3")]
@@ -119,13 +119,25 @@ def test_script_runs_to_its_end_and_tools_see_it(home, url):
     assert (home.directory / "S/session_ids.txt").read_text().split() == ids
     assert len(ids) == STEPS
     assert home.tool("gselect", "--state", "TERMINATED").split()[-STEPS:] == ids
-    # Do not pass an id: GC3Pie would then write an index without the other tasks.
     assert home.tool("ginfo").count("returncode: 0") == STEPS
     # Run the script again: nothing is left to do, and nothing is done twice.
     assert f"TERMINATED  {STEPS}/{STEPS}" in home.run(*home.script(url))
     assert make_store(url).list() == ids
     home.tool("gclean", *ids)
     assert make_store(url).list() == []
+
+
+# By itself, GC3Pie overwrites the index with the tasks that a tool has loaded.
+@pytest.mark.usefixtures("local_backend")
+@pytest.mark.parametrize("is_local", [False, True])
+def test_tool_with_an_id_leaves_the_other_tasks_in_the_session(home, url, is_local):
+    session = Session(str(home.directory / "S"), store_or_url=None if is_local else url)
+    first, second, third = (str(session.add(Echo(name))) for name in "abc")
+    index = home.directory / "S/session_ids.txt"
+    assert "echo-b" in home.tool("ginfo", "-v", second)
+    assert index.read_text().split() == [first, second, third]
+    home.tool("gclean", second)
+    assert index.read_text().split() == [first, third]
 
 
 # Jobs submitted before a crash are still known after it.
