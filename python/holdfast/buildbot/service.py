@@ -18,6 +18,7 @@ from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
+from holdfast._engine.endpoint import split
 from holdfast.buildbot import adapter, early
 from holdfast.buildbot.adapter import guards
 from holdfast.buildbot.adapter.parts import Use
@@ -276,8 +277,9 @@ def _check_endpoints(endpoints: Any) -> None:
     if not nodes:
         config.error("Holdfast: endpoints is empty; name a node as 'host:port'")
     for node in map(hide_tokens, nodes):
-        host, colon, port = node.strip().rpartition(":")
-        if not (host and colon and port.isdigit() and 0 < int(port) < 65536):
+        try:
+            split(node.strip())
+        except ValueError:
             config.error(f"Holdfast: endpoint {node.strip()!r} is not 'host:port'")
 
 

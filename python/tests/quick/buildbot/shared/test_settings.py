@@ -100,6 +100,7 @@ def test_conflict_is_an_error(changes, reason):
         (lambda: shared(preferred=True, database="separate"), "preferred must be a string"),
         (lambda: Holdfast([]), "endpoints is empty"),
         *((lambda x=x: Holdfast(x), "is not 'host:port'") for x in (":1", "a", "a:b", "a:65536")),
+        *((lambda x=x: Holdfast(x), "is not 'host:port'") for x in ("http://a:1", "::1:7480")),
         (lambda: shared(credential=7), "credential"),
         (lambda: shared(lease=True), "lease must be"),
         (lambda: shared(watchdog=-1), "watchdog must be 0 or more"),
