@@ -60,7 +60,7 @@ def proxy(settings: Settings, extra: str, watchdog_s: float | None = None) -> st
     socket = f"{group}    stats socket {PROXY_SOCKET} mode 600 level admin\n"
     values = {"bind :9989": workers, "bind :8010": web, group: socket}
     if watchdog_s is not None:
-        values[" tcp-ut 65s"] = _silence(watchdog_s)
+        values[" tcp-ut 1805s"] = _silence(watchdog_s)
     text = _shipped("haproxy.cfg", values)
     lines = []
     for line in text.splitlines(keepends=True):

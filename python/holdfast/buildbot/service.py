@@ -60,8 +60,8 @@ class Holdfast(BuildbotService, Plugin):
             in seconds: 0.5 to 86,400.
         watchdog: the master ends its lease when its reactor has not responded for this many
             seconds; with a database for each master, also when its database has not. 0: never.
-            ``holdfast-buildbot`` kills the master instead, and its default is 1,800. That is
-            also the default of a standby that has its own database.
+            ``holdfast-buildbot`` kills the master instead. With that command or with
+            ``standby=True``, the default is 1,800.
         poll_limit: a change source moves to another master when a poll has run for this many
             seconds; allow for a first clone. None: it stays, and is reported after 600 seconds.
         database: ``'separate'`` if each master has its own database; the masters then share their

@@ -102,7 +102,7 @@ class Plugin:
             given.pop(name, None)
         if self.supervision is not None:
             given.setdefault("watchdog", self.supervision.watchdog_s)
-        elif given.get("standby") and given.get("database") != "shared":
+        elif given.get("standby"):
             # A fail-over repeats the step that blocks, and all other running builds.
             given.setdefault("watchdog", 1800.0)
         settings = replace(ClusterSettings(*args, **given), supervision=self.supervision)

@@ -335,14 +335,15 @@ def test_master_that_0_5_0_has_only_reconfigured_restarts_once(machine):
 
 
 @pytest.mark.parametrize(
-    ("seconds", "limit"), [(30, " tcp-ut 65s"), (90.5, " tcp-ut 96s"), (0, "")]
+    ("seconds", "limit"),
+    [(30, " tcp-ut 65s"), (90.5, " tcp-ut 96s"), (1800, " tcp-ut 1805s"), (0, "")],
 )
 def test_proxy_waits_longer_than_the_watchdog(machine, seconds, limit):
     machine.edit({"holdfast.cfg": f"watchdog = {seconds}"})
     machine.checkconfig = lambda: f"Holdfast: holdfast.cfg is read; watchdog is {seconds} s"
     machine.up()
     assert f"above watchdog.\n    server ci-1 10.0.0.1:9990{limit}\n" in proxy.FILE.read_text()
-    assert ("systemctl reload haproxy" in machine.acts) == (seconds != 30)
+    assert ("systemctl reload haproxy" in machine.acts) == (seconds != 1800)
 
 
 def test_settings_that_lines_of_an_older_release_do_not_read_are_named(machine, capsys):

@@ -127,7 +127,7 @@ def test_settings_of_one_machine_count_except_those_of_its_cluster(tmp_path, mon
     assert "tcp-ut 305s" in proxy.FILE.read_text()
     (machine.path / "master/holdfast.cfg").unlink()
     machine.up()
-    assert "tcp-ut 65s" in proxy.FILE.read_text()
+    assert "tcp-ut 1805s" in proxy.FILE.read_text()
 
 
 @pytest.mark.parametrize(

@@ -173,7 +173,8 @@ def connected_worker(path):
         subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
     text = SHIPPED.replace("    server a ", "    source 127.0.0.1\n    server a ", 1)
     text = text.replace("tcp-request content reject", "#")
-    for usual, short in {"65s": "2s", "5m": "3s", "idle 2m": "idle 1s", "vl 30s": "vl 1s"}.items():
+    shorter = {"1805s": "2s", "5m": "3s", "idle 2m": "idle 1s", "vl 30s": "vl 1s"}
+    for usual, short in shorter.items():
         text = text.replace(usual, short)
     with contextlib.ExitStack() as owned:
         proxy, *_ = new_proxy(owned, Path(path))

@@ -96,6 +96,11 @@ def test_each_machine_fails_in_turn(rig, fault):
 
 
 def test_workers_of_an_old_proxy_process_leave_a_lost_machine(rig):
+    """The proxies run with the ``tcp-ut`` of ``watchdog = 60``, because the default takes long."""
+    path = "/etc/haproxy/haproxy.cfg"
+    for one in rig.machines:
+        one.run(f"sed -i.old s/1805s/65s/ {path}; systemctl restart haproxy; mv {path}.old {path}")
+    rig.wait_for_yes()
     proxy = rig.addressee()
     machine = next(one for one in rig.machines if one not in (proxy, rig.primary()))
     rig.arrange(machine, ["active master"])

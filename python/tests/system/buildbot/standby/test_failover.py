@@ -181,6 +181,15 @@ def test_hook_waits_for_the_only_master_while_that_is_busy(rig):
     assert rig.build("quick", "patient") is active
 
 
+@pytest.mark.full
+def test_master_that_is_blocked_for_over_a_minute_stays_active(rig):
+    active, _ = rig.pair()
+    with rig.building("locked", "blocked"):
+        active.ask("import time; time.sleep(75)", 75 + HANG)
+    assert rig.wait_results("blocked", SUCCESS) == [active]
+    assert rig.active() is active
+
+
 def test_watchdog_gives_the_role_away(rig):
     old, heir = rig.pair()
     old.reconfigure(plugin={**rig.plugin, "watchdog": lasting(3)})
