@@ -15,7 +15,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from buildbot.process.results import RETRY
+from buildbot.process.results import RETRY, SUCCESS
 
 from holdfast.buildbot.separate.checkpoints import records, rows
 from holdfast.buildbot.separate.checkpoints.entries import Entries
@@ -31,9 +31,10 @@ if TYPE_CHECKING:
     from holdfast.buildbot.separate.checkpoints.touches import Touches
 
 IDLE_S = 7 * 86_400
-"""After this many seconds without activity, an open buildset no longer needs its finished builds.
+"""After this many seconds without activity, an open buildset no longer needs its successful builds.
 
-A request of a removed builder keeps its buildset open for years.
+A request of a removed builder keeps its buildset open for years. The other builds stay, because a
+report such as Gerrit's summary takes its verdict from them.
 """
 NAMED_MAX = 3
 """How many builders the warning about the size names."""
@@ -47,6 +48,7 @@ _ATTEMPTS = f"select r.buildsetid, b.complete_at {_BUILDS_OF} where r.id in ({{}
 _SIBLINGS = f"""select r.buildsetid, b.id, (select id from builds where builderid = b.builderid
         and number < b.number and results != {RETRY} order by number desc limit 1)
     {_BUILDS_OF} where r.buildsetid in ({{}})"""
+_UNSUCCESSFUL = f"{_SIBLINGS} and b.results is not {SUCCESS}"
 _AFFECTED = f"""select own.id, own.builderid, r.buildsetid from builds own cross join builds b
     on b.builderid = own.builderid and b.number between own.number and coalesce(
         (select number from builds where builderid = own.builderid and number > own.number
@@ -93,7 +95,7 @@ class _Open(NamedTuple):
     requests: set[tuple[int, int, int]]
     """The id, builder and priority of each incomplete request."""
     idle_at: float
-    """When its finished builds are due to be dropped; infinite if they are not."""
+    """When its successful builds are due to be dropped; infinite if they are not."""
 
 
 class Reader:
@@ -202,8 +204,9 @@ class Reader:
             ended_at = math.inf if complete_at is None else complete_at
             idle_at[bsid] = max(idle_at[bsid], ended_at + IDLE_S)
         active = {bsid: at for bsid, at in idle_at.items() if now < at}
-        for bsid, *pair in tables.among(_SIBLINGS, active):
-            builds[bsid] += pair
+        for query, some in ((_SIBLINGS, active.keys()), (_UNSUCCESSFUL, builds.keys() - active)):
+            for bsid, *pair in tables.among(query, some):
+                builds[bsid] += pair
         for bsid in bsids:
             if bsid in builds:
                 self._open[bsid] = _Open(waiting[bsid], active.get(bsid, math.inf))

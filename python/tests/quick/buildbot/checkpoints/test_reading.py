@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 import sqlalchemy as sa
 from buildbot.db.model import Model
+from buildbot.process.results import CANCELLED, EXCEPTION, FAILURE, WARNINGS
 
 from holdfast.buildbot.separate.checkpoints import records, rows, suspects, tables, touches
 from holdfast.buildbot.separate.checkpoints.journal import part
@@ -202,7 +203,7 @@ def test_read_that_fails_halfway_loses_nothing(db, monkeypatch):
     db.check()
 
 
-def test_finished_builds_are_left_out_after_an_idle_week_until_work_goes_on(db):
+def test_successful_builds_are_left_out_after_an_idle_week_until_work_goes_on(db):
     db.now += IDLE_S - 1
     before = db.check(is_audit=True)
     db.now += 1
@@ -211,6 +212,13 @@ def test_finished_builds_are_left_out_after_an_idle_week_until_work_goes_on(db):
     assert part(idle, "requests") == part(before, "requests")
     db.write("insert into builds values (7000, 1, 3, 1000, 1, 1, 1, null, 0, '', null)")
     assert db.check().keys() - idle.keys() == {"build/1001", "build/1002", "build/7000"}
+
+
+@pytest.mark.parametrize("results", [WARNINGS, FAILURE, EXCEPTION, CANCELLED])
+def test_idle_buildset_keeps_a_build_that_did_not_succeed_and_the_result_before_it(db, results):
+    db.write("update builds set results = :results where id = 3001", results=results)
+    db.now += IDLE_S
+    assert sorted(part(db.check(is_audit=True), "build")) == ["2001", "3001", "6001", "6002"]
 
 
 def test_start_makes_no_statement_for_each_former_builder(db):

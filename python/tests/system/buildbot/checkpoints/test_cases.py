@@ -16,11 +16,13 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from buildbot.process.results import FAILURE, SUCCESS
 
 from holdfast.buildbot import Holdfast
 from tests.support.buildbot.cut import CUT
 from tests.support.cluster import NO_ELECTIONS, run_cluster, run_holdfast
 
+from .. import haproxy
 from .rig import SHIPPED, Rig
 
 DUTIES = "master.service_manager.namedServices['Holdfast'].layout._duties"
@@ -86,6 +88,20 @@ c['services'].append(OldBuildCanceller('bot', [(['job'], SourceStampFilter())]))
 next(one for one in c['builders'] if one.name == 'merge').locks = [
     HoldfastLock('lock').access('exclusive')
 ]
+"""
+WITHOUT_TESTER = """
+c['workers'].append(Worker('away', 'secret'))
+next(one for one in c['builders'] if one.name == 'test').workernames = ['away']
+"""
+LINTED = """select count(*) from buildrequests r join builders b on b.id = builderid
+    where name = 'lint' and complete"""
+EIGHT_DAYS_PASS = f"""
+    import sqlalchemy as sa
+    times = dict(buildsets='submitted_at', buildrequests='complete_at', builds='complete_at')
+    for table, column in times.items():
+        statement = sa.text(f'update {{table}} set {{column}} = {{column}} - 8 * 86400')
+        await master.db.pool.do_with_transaction(lambda conn: conn.execute(statement).close())
+    await {DUTIES}.role.tenure.checkpoint()
 """
 
 
@@ -210,9 +226,25 @@ def test_large_hooks_are_refused_before_they_fill_the_quota(site, tmp_path):
             rig.wait_idle(b)
 
 
-def test_blocking_step_has_half_an_hour_and_the_proxy_waits_longer():
-    assert Holdfast(standby=True).settings().watchdog == 1800
-    assert re.findall(r"server .* tcp-ut (\d+)s", SHIPPED) == ["1805"] * 2
+@pytest.mark.parametrize(
+    ("database", "proxy"), [("separate", SHIPPED), ("shared", haproxy.SHIPPED)], ids=["own", "one"]
+)
+def test_blocking_step_has_half_an_hour_and_the_proxy_waits_longer(database, proxy):
+    assert Holdfast(standby=True, database=database).settings().watchdog == 1800
+    assert re.findall(r"server .* tcp-ut (\d+)s", proxy) == ["1805"] * 2
+
+
+@pytest.mark.full
+def test_report_has_the_failure_of_a_buildset_that_was_idle_for_a_week(new_rig):
+    rig, a, _ = new_rig()
+    a.set(WITHOUT_TESTER), rig.start()
+    # A builder's last result moves in any case.
+    assert a.push("release", "red") == a.push("release", "green") == 200
+    rig.wait(lambda: a.sql(LINTED) == [(2,)], "both are linted")
+    assert a.ask(EIGHT_DAYS_PASS) is None
+    a.kill()
+    [results] = rig.wait(lambda: rig.reports("red"), "the report")
+    assert results == [["lint", FAILURE], ["test", SUCCESS]]
 
 
 @pytest.mark.full
