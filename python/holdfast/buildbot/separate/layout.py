@@ -187,6 +187,7 @@ class Separate:
             deadline=DEADLINE_S,
             claim_of=self._ownership.claim_of,
             is_away=lambda: self._ownership.is_away,
+            has_standby=self._settings.standby,
         )
         services = running(master.change_svc)
         for service in services:

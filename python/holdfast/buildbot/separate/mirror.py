@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 ABSENT = object()
 """Represents a missing value, because None is a value."""
+OWN = "own"
+"""Recorded in place of a write for a value that was made here, and was never in the cluster."""
 
 
 class Mirror:
@@ -55,7 +57,7 @@ class Mirror:
         if self._written.get((objectid, key)) == write:
             return
         try:
-            await self._put(objectid, key, value, write)
+            await self.store(objectid, key, value, write)
         except Exception as error:
             if not is_outage(error):
                 raise
@@ -65,7 +67,8 @@ class Mirror:
         """Records that a copy was changed without the cluster."""
         self._written.pop((objectid, key), None)
 
-    async def _put(self, objectid: int, key: str, value: Any, write: str) -> None:
+    async def store(self, objectid: int, key: str, value: Any, write: str) -> None:
+        """Stores a value and the write that it comes from. Database errors propagate."""
         copies = await self._stock.getObjectId(*COPIES)
 
         def put(conn: sa.Connection) -> None:

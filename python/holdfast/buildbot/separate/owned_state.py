@@ -6,6 +6,9 @@ The kind of an object decides where its state is:
 - The state of a *change source* is in the cluster and written under the owner's claim, so that the
   next owner continues where the last one stopped. This includes state that a poll stores under
   another name, as the pollers of pull requests do.
+- The *session secret* and the subscriptions of *chat bots* are in the master's own database, unless
+  it is one of a standby's masters. Buildbot chooses their names, so equal names do not show that
+  two masters are one site.
 - *All other* state is in the cluster, shared by all masters.
 
 The master's own database has a copy of the state in the cluster; see :mod:`.mirror`. While
@@ -32,8 +35,9 @@ from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import BRIEF_S, is_final, pause_after
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import is_outage
+from holdfast.buildbot.core.stored import SESSION_SECRET
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.separate.mirror import ABSENT, Mirror
+from holdfast.buildbot.separate.mirror import ABSENT, OWN, Mirror
 from holdfast.buildbot.separate.poll import current
 from holdfast.errors import (
     HoldfastError,
@@ -55,6 +59,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Answer = Union[wire.GetStateResponse, wire.SetStateResponse, wire.CreateStateResponse]
 
+_BOT_SUBSCRIPTIONS = "notify_events"
+_BOT_WORKERS = "missing_workers"
+"""Keys of Buildbot's IRC and Telegram bots. The second has local ids of workers."""
+
 
 class OwnedState(StateConnector):
     """Replaces ``master.db.state``.
@@ -65,6 +73,7 @@ class OwnedState(StateConnector):
         deadline: the timeout of a call to the cluster, in seconds.
         claim_of: returns the live claim on a change source, by name.
         is_away: returns whether the cluster is known not to answer.
+        has_standby: whether the masters stand in for each other.
 
     Writing state of a change source that this master does not own raises :class:`ClaimLost` and
     changes nothing.
@@ -78,10 +87,12 @@ class OwnedState(StateConnector):
         deadline: float,
         claim_of: Callable[[str], Claim | None],
         is_away: Callable[[], bool],
+        has_standby: bool,
     ) -> None:
         super().__init__(stock, client, deadline=deadline)
         self._claim_of = claim_of
         self._is_away = is_away
+        self._has_standby = has_standby
         self._mirror = Mirror(stock)
         self._begun: set[tuple[int, str]] = set()
         """The values that were compared with their copies, by object id and key."""
@@ -108,6 +119,9 @@ class OwnedState(StateConnector):
         """See :meth:`StateConnector.is_local`."""
         if self._named_source(found) is not None:
             return False
+        is_sites = key == _BOT_SUBSCRIPTIONS or _is_secret(found, key)
+        if key == _BOT_WORKERS or (is_sites and not self._has_standby):
+            return True
         config, manager = self.master.config, self.master.scheduler_manager
         is_scheduler = _service(found, config.schedulers, manager.namedServices, self._cut_name)
         return is_scheduler is not None or super().is_local(found, key)
@@ -214,6 +228,8 @@ class OwnedState(StateConnector):
     async def _create(self, objectid: int, key: str, create: Callable[[], Any]) -> Any:
         found = await self._objects.get(objectid)
         if found is None or self.is_local(found, key):
+            if found is not None and _is_secret(found, key):
+                await self._make_own(objectid, key, create)
             return await self.stock.atomicCreateState(objectid, key, create)
 
         async def create_there() -> Any:
@@ -237,6 +253,15 @@ class OwnedState(StateConnector):
             return self._source(found) is None and (has_copy or self.master.initLock.locked)
 
         return await self._or_here(found, may_use_copy, create_there, create_here)
+
+    async def _make_own(self, objectid: int, key: str, create: Callable[[], Any]) -> None:
+        """Replaces a secret that other masters may have, through a standby or an older release."""
+        present, write = await self._mirror.get(objectid, key)
+        if write != OWN:
+            value = await self.db.pool.do(lambda _conn: create())
+            await self._mirror.store(objectid, key, value, OWN)
+            if present is not ABSENT:
+                note("this master has a session secret of its own now, so users log in again")
 
     async def _or_here(
         self,
@@ -365,6 +390,10 @@ def _service(
             ):
                 return str(name)
     return None
+
+
+def _is_secret(found: NamedObject, key: str) -> bool:
+    return (found.name, found.class_name, key) == SESSION_SECRET
 
 
 def _write_of(answer: Answer) -> str:

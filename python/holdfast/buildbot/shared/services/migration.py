@@ -17,7 +17,7 @@ import sqlalchemy as sa
 
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, copy_name
+from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, SESSION_SECRET, copy_name
 from holdfast.buildbot.polling import poll_times
 from holdfast.buildbot.shared.database.rows import CLASS_NAME, Rows
 from holdfast.errors import HoldfastError
@@ -146,7 +146,8 @@ class Migration:
                     # Equal changes have the marks HASH, HASH-2 and so on.
                     key = item.name.partition("-")[0]
                     progress.marks[f"{sourceid}/{item.name}"] = json.dumps(key)
-            elif not found.class_name.startswith("holdfast."):
+            # A change source may have the name of the web server's object.
+            elif not found.class_name.startswith(("holdfast.", SESSION_SECRET[1])):
                 objectid = await db.state.getObjectId(found.name, found.class_name)
                 for item in items:
                     # If the database has had this write, its value is the same or newer.

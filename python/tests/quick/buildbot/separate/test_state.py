@@ -7,6 +7,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import RETRY_S
+from holdfast.buildbot.core.stored import SESSION_SECRET
 from holdfast.errors import OtherCluster
 
 from .services import SOURCE, Listener, Pause, Poller, Scheduler, add, call, raising, read, store
@@ -31,6 +32,33 @@ def test_only_state_that_refers_to_local_rows_stays_in_the_database(world):
         value = Value(world, *names)
         assert (value.create(lambda: 1), value.set(2), value.get(), value.copy) == (1, 2, 2, 2)
         assert value.shared == (2 if expected else None), names
+
+
+def test_session_secret_that_was_shared_is_replaced_once_and_stays_in_the_database(world):
+    secret, offers = Value(world, *SESSION_SECRET), ["later", "own"]
+    secret.copy = secret.shared = "shared"
+    world.configure()
+    assert secret.create(offers.pop) == "own"
+    world.configure(has_plugin=False), world.configure()
+    assert (secret.create(offers.pop), secret.shared) == ("own", "shared")
+
+
+def test_standby_shares_the_session_secret_which_is_replaced_when_the_setting_goes(world):
+    secret = Value(world, *SESSION_SECRET)
+    world.configure()
+    secret.create(lambda: "first")
+    world.master.db.state._has_standby = True
+    assert (secret.create(raising()), secret.shared) == ("first", "first")
+    world.configure(has_plugin=False), world.configure()
+    assert (secret.create(lambda: "second"), secret.shared) == ("second", "first")
+
+
+@pytest.mark.parametrize("key", ["notify_events", "missing_workers"])
+def test_bots_with_one_nickname_keep_their_channels_apart(world, key):
+    world.configure()
+    value = Value(world, "buildbot", "buildbot.reporters.irc.IrcStatusBot", key)
+    value.shared = ["#theirs"]
+    assert (value.get(None), value.set(["#mine"]), value.shared) == (None, ["#mine"], ["#theirs"])
 
 
 def test_id_without_an_object_works_as_in_buildbot(world):

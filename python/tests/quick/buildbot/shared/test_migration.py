@@ -7,7 +7,7 @@ import json
 import pytest
 from buildbot.changes.base import ChangeSource
 
-from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, copy_name
+from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, SESSION_SECRET, copy_name
 from holdfast.buildbot.polling import poll_times
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.shared.services.migration import SLACK_S
@@ -58,6 +58,15 @@ def test_newer_progress_wins(site, age_s, copied, changes):
     site.start(Poller("abc"), ChangeSource(name="listener"))
     site.wait(2, 2)
     assert site.changes() == list(changes)
+
+
+def test_source_that_has_the_web_servers_name_brings_no_session_secret(site):
+    name, class_name, key = SESSION_SECRET
+    site.cluster.state[Object(2, name, class_name)] = [StateItem(key, b'"known"', REVISION)]
+    site.start(Poller("abc"), ChangeSource(name=name))
+    site.wait(2, 2)
+    assert site.said("moved from the separate") == 1
+    assert site.sql("SELECT value_json FROM object_state WHERE name = ?", key) == []
 
 
 def test_slower_masters_do_not_set_the_progress_back(site):
