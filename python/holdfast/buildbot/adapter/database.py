@@ -83,14 +83,20 @@ FLUSH_CLASSIFIED = _SCHEDULERS.hook(
 )
 """A flush belongs to the unit that builds those changes."""
 
-CLAIM_REQUESTS = _REQUEST_UPDATES.hook(Use.SHARED, "claimBuildRequests(brids, claimed_at)")
-"""The method reads after it writes, so it must not time out in between."""
+CLAIM_REQUESTS = _REQUEST_UPDATES.hook(Use.ALWAYS, "claimBuildRequests(brids, claimed_at)")
+"""The method reads after it writes, so it must not time out in between.
+
+With separate databases, a request that another master has overtaken is skipped here.
+"""
 COMPLETE_REQUESTS = _REQUEST_UPDATES.hook(
     Use.SHARED, "completeBuildRequests(brids, results, complete_at)"
 )
 """The method reads after it writes, so it must not time out in between."""
-FINISH_BUILD = _BUILD_UPDATES.hook(Use.SHARED, "finishBuild(buildid, results)")
-"""The method reads after it writes, so it must not time out in between."""
+FINISH_BUILD = _BUILD_UPDATES.hook(Use.ALWAYS, "finishBuild(buildid, results)")
+"""The method reads after it writes, so it must not time out in between.
+
+With separate databases, a newer revision may have to follow the build.
+"""
 STORE_RESULT = Part("buildbot.db.builds:BuildsConnectorComponent").hook(
     Use.SHARED, "finishBuild(buildid, results)"
 )

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from holdfast.buildbot.core.supervision import Supervision
     from holdfast.held_claim import HeldClaim
-    from holdfast.state import Value, Written
+    from holdfast.state import StateItem, Value, Written
 
 T = TypeVar("T")
 
@@ -264,7 +264,7 @@ class Cluster:
             Watch.open(self._context, [StateFilter(object_id)], None), Watch.close
         )
         try:
-            items = await self._deferred(self._state.list_state(object_id))
+            items = await self.list_values(object_id)
             listed = {item.name: item.mod_revision for item in items}
             for item in items:
                 seen(item.name, item.value, item.mod_revision)
@@ -282,13 +282,17 @@ class Cluster:
         """Writes a value under a fence."""
         return self._deferred(self._state.set(object_id, key, value, fence=fence))
 
-    def delete_value(self, object_id: int, key: str, fence: Fence) -> Deferred[Any]:
-        """Removes a value under a fence."""
+    def delete_value(self, object_id: int, key: str, fence: Fence | None) -> Deferred[Any]:
+        """Removes a value, under a fence if one is given."""
         return self._deferred(self._state.delete(object_id, key, fence=fence))
+
+    def list_values(self, object_id: int) -> Deferred[list[StateItem]]:
+        """Lists the values of an object."""
+        return self._deferred(self._state.list_state(object_id))
 
     async def list_keys(self, object_id: int) -> list[str]:
         """Lists the keys of an object."""
-        return [item.name for item in await self._deferred(self._state.list_state(object_id))]
+        return [item.name for item in await self.list_values(object_id)]
 
     def _deferred(
         self, operation: Coroutine[Any, Any, T], undo: Callable[[T], object] | None = None

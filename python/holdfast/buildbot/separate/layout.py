@@ -38,6 +38,7 @@ from holdfast.buildbot.separate.clean_stop import CleanStop
 from holdfast.buildbot.separate.database import Database, Use
 from holdfast.buildbot.separate.guard import Guard
 from holdfast.buildbot.separate.marks import Marks
+from holdfast.buildbot.separate.order.keeper import Keeper
 from holdfast.buildbot.separate.owned_sources import OwnedSources
 from holdfast.buildbot.separate.owned_state import OwnedState
 from holdfast.errors import HoldfastError
@@ -119,6 +120,7 @@ class Separate:
         self._replacing: defer.Deferred[None] = defer.succeed(None)
         self._times = PollTimes(self._cluster, self._settings.poll_limit)
         self._requests = PollRequests(self._cluster)
+        self._order = Keeper(master, self._cluster, lambda: self._ownership.is_away)
         self._describing = Loop(master.reactor, "storing this master's status", self._describe, 0.5)
         self._clean_stop = CleanStop(self._guards, lambda: self.is_leaving, self._give_up)
         self._leaving = Loop(master.reactor, "following a clean stop", self._clean_stop.look, 0.5)
@@ -163,6 +165,7 @@ class Separate:
             await self._all_stopped
             await self._database.disown()
         self._state.stop()
+        self._order.stop()
         self._requests.stop()
         self._times.stop()
         self._watchdog.stop()
@@ -200,6 +203,8 @@ class Separate:
         self._connectors.set(master.db, adapter.database.SOURCES, self._sources)
         self._connectors.set(master.db, adapter.database.STATE, self._state)
         self._changes.install()
+        if not self._settings.standby:
+            await self._order.start()
         self._is_in_place = True
         for service in services:
             wake(service)
@@ -221,6 +226,7 @@ class Separate:
         self._connectors.undo()
         self._state.stop()
         self._changes.remove()
+        self._order.stop()
         for guard in self._guards.values():
             guard.remove()
             self._requests.remove(guard.service)
