@@ -162,7 +162,7 @@ def test_fault_strikes_work_of_every_kind(rig, fault):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", ["0.7.0", "0.8.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"])
 def test_work_passes_to_and_from_a_master_of_an_earlier_release(rig, release):
     new, old = rig.pair()
     old.stop()

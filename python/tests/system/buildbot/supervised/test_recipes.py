@@ -230,7 +230,7 @@ def test_makefile(new_rig):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.9.0", "0.10.0", "0.11.0"])
 def test_supervisor_of_a_release(new_rig, release):
     def deploy(code):
         (rig.directory / "own.py").write_text(code)
