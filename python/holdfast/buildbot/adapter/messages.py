@@ -40,3 +40,10 @@ def consumer_of(reporter: Any) -> Any:
 def subscriptions_of(reporter: Any) -> Any:
     """Returns the reporter's own dictionary of its subscriptions, by their filters."""
     return reporter._event_consumers
+
+
+@Part("buildbot.reporters.http:HttpStatusPush").uses(Use.SHARED, "_http")
+@Part("buildbot.util.httpclientservice:HTTPSession").uses(Use.SHARED, "base_url")
+def url_of(reporter: Any) -> str:
+    """Returns the URL that one of Buildbot's reporters calls; empty if it does not use HTTP."""
+    return str(getattr(getattr(reporter, "_http", None), "base_url", ""))

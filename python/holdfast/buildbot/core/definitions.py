@@ -27,7 +27,7 @@ from buildbot.worker import AbstractWorker
 from twisted.application.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Container, Iterable, Iterator
 
 _PLAIN = (str, int, float, bytes, type(None))
 _VALUES = (*_PLAIN, PurePath, enum.Enum, datetime.date, datetime.timedelta, range)
@@ -100,6 +100,12 @@ def variables_in(root: Any) -> dict[str, list[Any]]:
                 if not (callable(value) or isinstance(value, ModuleType)):
                     found.setdefault(name, []).append(value)
     return found
+
+
+def stock_bases(kind: type, names: Container[str]) -> list[str]:
+    """Returns those names that belong to Buildbot's own classes among a class and its bases."""
+    stock = (base.__name__ for base in kind.__mro__ if base.__module__.startswith("buildbot."))
+    return [name for name in stock if name in names]
 
 
 def _is_site(one: Any) -> bool:

@@ -13,7 +13,7 @@ from buildbot.interfaces import ILatentWorker
 from buildbot.locks import MasterLock
 from buildbot.warnings import ConfigWarning
 
-from holdfast.buildbot.core.definitions import Walk
+from holdfast.buildbot.core.definitions import Walk, stock_bases
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -98,7 +98,8 @@ def warn(config: Any, filename: str, silenced: Collection[str], *, has_standby: 
 def _find(config: Any) -> Iterator[tuple[str, str, str]]:
     """Yields the kind, the name and the place of each pitfall."""
     for service in (*config.schedulers.values(), *config.services.values()):
-        yield from ((_BY_CLASS[name], service.name, "") for name in _known_bases(type(service)))
+        for name in stock_bases(type(service), _BY_CLASS):
+            yield _BY_CLASS[name], service.name, ""
     walk = Walk()
     for worker in config.workers:
         if ILatentWorker.providedBy(worker):
@@ -117,7 +118,7 @@ def _among(parts: Iterator[Any]) -> Iterator[tuple[str, str]]:
             if not part.lockClass.__module__.startswith("holdfast."):
                 yield "master-lock", str(part.name)
         elif isinstance(part, type):
-            yield from ((_BY_CLASS[name], name) for name in _known_bases(part))
+            yield from ((_BY_CLASS[name], name) for name in stock_bases(part, _BY_CLASS))
         elif isinstance(part, CodeType):
             # A renderer that makes a lock, or a step that adds steps.
             yield from ((_BY_CLASS[name], name) for name in part.co_names if name in _BY_CLASS)
@@ -126,8 +127,3 @@ def _among(parts: Iterator[Any]) -> Iterator[tuple[str, str]]:
         elif isinstance(part, dict) and part.get("autoRelease") is True:
             # With this argument, the step counts releases in a file on the master.
             yield "master-files", "RpmBuild"
-
-
-def _known_bases(kind: type) -> list[str]:
-    names = (base.__name__ for base in kind.__mro__ if base.__module__.startswith("buildbot."))
-    return [name for name in names if name in _BY_CLASS]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import email
+import http.server
+import json
 import socket
 import socketserver
 import threading
@@ -30,6 +32,29 @@ class _Server(socketserver.ThreadingTCPServer):
         # A killed master resets its connections.
         with contextlib.suppress(ConnectionError), connection.makefile(encoding="utf-8") as file:
             self.talk(connection, (line.rstrip("\n") for line in file))
+
+
+class StatusServer(_Server):
+    """Accepts the reports of an ``HttpStatusPush``."""
+
+    def __init__(self):
+        super().__init__()
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.finished = []
+        """The id of each build that was reported as finished."""
+
+    def finish_request(self, connection, address):
+        with contextlib.suppress(ConnectionError):
+            _StatusHandler(connection, address, self)
+
+
+class _StatusHandler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        build = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if build["complete"]:
+            self.server.finished.append(build["buildid"])
+        self.send_response_only(200)
+        self.end_headers()
 
 
 class IrcServer(_Server):

@@ -33,9 +33,13 @@ class Configured:
     sources: frozenset[int] = frozenset()
     reporters: frozenset[tuple[int, Filter]] = frozenset()
     """The object of each reporter, with each filter to which it subscribes."""
+    destinations: frozenset[tuple[int, str]] = frozenset()
+    """The objects of Buildbot's own reporters, each with a hash of where it sends its reports."""
     at: int = field(default=0, compare=False)
     is_first_run: bool = field(default=False, compare=False)
     """Whether the master's name has been started only once."""
+    has_standby: bool = field(default=False, compare=False)
+    """Whether the master has ``standby=True``."""
 
     @classmethod
     def parse(cls, text: str) -> Configured:
@@ -45,8 +49,10 @@ class Configured:
             frozenset(fields["schedulers"]),
             frozenset(fields["sources"]),
             frozenset((objectid, tuple(filter_)) for objectid, filter_ in fields["reporters"]),
+            frozenset((objectid, to) for objectid, to in fields.get("destinations", ())),
             fields["at"],
             fields.get("is_first_run", False),
+            fields.get("has_standby", False),
         )
 
     @property
@@ -56,8 +62,10 @@ class Configured:
             "schedulers": sorted(self.schedulers),
             "sources": sorted(self.sources),
             "reporters": list(self.reporters),
+            "destinations": sorted(self.destinations),
             "at": self.at,
             "is_first_run": self.is_first_run,
+            "has_standby": self.has_standby,
         }
         return json.dumps(fields, separators=(",", ":"))
 
@@ -66,6 +74,7 @@ class Configured:
             self.schedulers | other.schedulers,
             self.sources | other.sources,
             self.reporters | other.reporters,
+            self.destinations | other.destinations,
         )
 
     def __sub__(self, other: Configured) -> Configured:
@@ -73,6 +82,7 @@ class Configured:
             self.schedulers - other.schedulers,
             self.sources - other.sources,
             self.reporters - other.reporters,
+            self.destinations - other.destinations,
         )
 
 
@@ -126,6 +136,7 @@ class Bookkeeping:
         wanted = Configured()
         for masterid in members.intersection(map(int, texts)):
             wanted |= Configured.parse(texts[str(masterid)])
+        known = wanted | dropped
         # If the last running master drops a service, it is not kept for a spare or retired master.
         dropped -= wanted
         for name, text in texts.items():
@@ -133,7 +144,12 @@ class Bookkeeping:
             if int(name) not in members and time.time() > one.at + KEPT_S:
                 self.configured.swap(conn, name, text, None)
                 continue
-            if one - dropped != one:
-                self.configured.swap(conn, name, text, replace(one - dropped, at=one.at).text)
-            wanted |= one - dropped
+            # A reporter with another destination is another reporter.
+            apart = {objectid for objectid, _ in (one - known).destinations}
+            reporters = frozenset(x for x in dropped.reporters if x[0] not in apart)
+            kept = one - replace(dropped, reporters=reporters)
+            if kept != one:
+                kept = replace(kept, at=one.at, has_standby=one.has_standby)
+                self.configured.swap(conn, name, text, kept.text)
+            wanted |= kept
         return wanted

@@ -1,9 +1,13 @@
 """Delivers each queued event (:mod:`.events`) to a reporter on one master.
 
-Reporters with the same name on several masters count as one. A row names the master that will
-report it. If that master is silent, or the row names no master, another master with that reporter
-takes the row. The row is deleted when the reporter has finished, so a report is repeated only if it
-was in flight when its master died.
+Reporters with the same name and destination (:mod:`.destinations`) on several masters count as one.
+A row names the master that will report it. If that master is silent, or the row names no master,
+another master with that reporter takes the row. The row is deleted when the reporter has finished,
+so a report is repeated only if it was in flight when its master died.
+
+A row says which destination it goes ``to``, and lists ``all`` that have a row for its event. If no
+master has that destination, the row passes to one that is not listed. A row without a destination,
+as those of older releases, goes to any reporter of its name.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configur
 from holdfast.buildbot.shared.database.feed import completion_of
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.messages import batches
+from holdfast.buildbot.shared.reports.destinations import destination_of
 from holdfast.buildbot.shared.services.scheduler import Subscription
 
 if TYPE_CHECKING:
@@ -104,7 +109,11 @@ class Reports:
         live = {(id_, one.filter) for id_ in self._subscriptions for one in self._live(id_)}
         waiting = {objectid for objectid in self._gated if not self._live(objectid)}
         inherited = {one for one in self._registry.reporters if one[0] in waiting}
-        return Configured(reporters=frozenset(live | inherited))
+        own = ((objectid, self._destination(objectid)) for objectid in self._subscriptions)
+        return Configured(
+            reporters=frozenset(live | inherited),
+            destinations=frozenset((objectid, to) for objectid, to in own if to is not None),
+        )
 
     async def set_gated(self, names: list[str]) -> None:
         """Names the reporters that run only on the active master."""
@@ -129,13 +138,24 @@ class Reports:
         objectid = await self._master.db.state.getObjectId(reporter.name, REPORTS_CLASS)
         subscription = Subscription(adapter.messages.consumer_of(reporter), filter_)
         self._subscriptions[objectid] = [*self._live(objectid), subscription]
-        self._registry.add(self.wanted)
+        # Its destination follows later, because it subscribes before it has all its settings.
+        self._registry.add(Configured(reporters=self.wanted.reporters))
         self.loop.wake()
         return subscription
+
+    def destinations(self, objectid: int, key: batches.Key) -> list[str]:
+        """Returns the destinations that want an event of a reporter, with this master's first."""
+        own, known = self._destination(objectid), self._registry.destinations
+        found = {
+            to for id_, one, to in known if id_ == objectid and tuplematch.matchTuple(key, one)
+        }
+        return sorted(found, key=lambda to: (to != own, to))
 
     def can_report(self, objectid: int, key: batches.Key, message: Any) -> bool:
         """Whether this master has a reporter for an event, and everything that reporter needs."""
         if self._callback(objectid, key) is None:
+            return False
+        if self.destinations(objectid, key)[:1] not in ([], [self._destination(objectid)]):
             return False
         builderid, botmaster = _needed_builder(key, message), self._master.botmaster
         return builderid is None or bool(botmaster.builders and botmaster.getBuilderById(builderid))
@@ -155,13 +175,13 @@ class Reports:
         progress: Progress = {}
         if not self._subscriptions:
             return progress
-        rows, members = await self._master.db.pool.do(self._read, list(self._subscriptions))
+        rows, members = await self._master.db.pool.do(self._read, self._foreign())
         others = members - {self._master.masterid}
         for row in rows:
             report, in_flight = batches.decode(row.text), self._in_flight.get(row.objectid, ())
             callback = self._callback(row.objectid, tuple(report["key"]))
             is_due = row.name not in in_flight and len(in_flight) < IN_FLIGHT_MAX
-            reporter = reporter_of(callback) if callback else None
+            reporter = reporter_of(callback) if callback and self._is_for_me(row, report) else None
             if reporter is not None and is_due and report["master"] not in others:
                 # It is also progress if another master takes the oldest row.
                 progress.setdefault(reporter.name, (self._handed[row.objectid], row.name))
@@ -176,11 +196,34 @@ class Reports:
                 return one.callback
         return None
 
+    def _destination(self, objectid: int) -> str | None:
+        callbacks = (one.callback for one in self._live(objectid) if one.callback is not None)
+        return next((destination_of(reporter_of(callback)) for callback in callbacks), None)
+
+    def _is_for_me(self, row: _Row, report: Any) -> bool:
+        return report.get("to") in (None, self._destination(row.objectid))
+
+    def _foreign(self) -> dict[int, set[str]]:
+        """Returns the destinations that only other masters have, for each reporter of this one."""
+        known = self._registry.destinations
+        return {
+            objectid: {to for id_, _, to in known if id_ == objectid}
+            - {self._destination(objectid)}
+            for objectid in self._subscriptions
+        }
+
+    def _register_destinations(self) -> None:
+        """Reporters also start after a configuration was applied, when a master gets the role."""
+        own = Configured(destinations=self.wanted.destinations)
+        if not (self._master.initLock.locked or self._registry.has(own)):
+            self._registry.add(own)
+
     async def _sweep(self) -> None:
         if not self._subscriptions:
             self._is_idle = True
             return
-        rows, members = await self._master.db.pool.do(self._read, list(self._subscriptions))
+        self._register_destinations()
+        rows, members = await self._master.db.pool.do(self._read, self._foreign())
         self._free_since = {row: self._free_since[row] for row in rows if row in self._free_since}
         self._is_behind = len(rows) >= PAGE
         for row in sorted(rows):
@@ -191,33 +234,29 @@ class Reports:
                 await self._consider(row, members)
         self._is_idle = not any(self._in_flight.values())
 
-    def _read(self, conn: sa.Connection, objectids: list[int]) -> tuple[list[_Row], set[int]]:
+    def _read(
+        self, conn: sa.Connection, foreign: dict[int, set[str]]
+    ) -> tuple[list[_Row], set[int]]:
         state = self._master.db.model.object_state.c
-        some = sa.select(state.objectid).where(state.objectid.in_(objectids)).distinct()
+        some = sa.select(state.objectid).where(state.objectid.in_(list(foreign))).distinct()
         query = sa.select(state.name, state.objectid, state.value_json).order_by(state.name)
-        rows = [
-            _Row(*row)
-            for objectid in conn.scalars(some).all()
-            for row in conn.execute(query.where(state.objectid == objectid).limit(PAGE))
-        ]
+        is_held = state.value_json.startswith(f'{{"master":{self._master.masterid},')
+        rows = []
+        for objectid in conn.scalars(some).all():
+            # The rows that wait for a stopped master must not fill the page.
+            due = [is_held | ~state.value_json.contains(f'"to":"{x}"') for x in foreign[objectid]]
+            page = query.where(state.objectid == objectid, *due).limit(PAGE)
+            rows += [_Row(*row) for row in conn.execute(page)]
         return rows, self._membership.ids(conn) if rows else set()
 
     async def _consider(self, row: _Row, members: set[int]) -> None:
         report, me = batches.decode(row.text), self._master.masterid
         key, holder = tuple(report["key"]), report["master"]
-        if self._callback(row.objectid, key) is None:
-            if self._master.initLock.locked:
-                return
-            is_only_here = row.objectid in self._gated and self._live(row.objectid)
-            if is_only_here or not any(
-                objectid == row.objectid and tuplematch.matchTuple(key, filter_)
-                for objectid, filter_ in self._registry.reporters
-            ):
-                await self._swap(row, None)
-            elif holder == me and not self.spares.has(row.objectid, row.name):
-                await self._swap(row, batches.encode({**report, "master": None}))
-            return
         is_free = holder not in members or self._peers.is_silent(holder)
+        if self._callback(row.objectid, key) is None or not self._is_for_me(row, report):
+            if not self._master.initLock.locked:
+                await self._pass_on(row, report, is_free=is_free)
+            return
         if holder != me and not (is_free and await self._has_waited(row, report, members)):
             return
         message = await self._message(row, report)
@@ -226,6 +265,43 @@ class Reports:
         if await self._swap(row, mine.text):
             self._in_flight[row.objectid].add(row.name)
             spawn(self._report(mine, key, message), f"reporting {key}")
+
+    async def _pass_on(self, row: _Row, report: Any, *, is_free: bool) -> None:
+        """Leaves a row that this master cannot report to others, or deletes it."""
+        key, is_held = tuple(report["key"]), report["master"] == self._master.masterid
+        is_live = bool(self._live(row.objectid))
+
+        def is_stray() -> bool:
+            return "to" in report and report["to"] not in self.destinations(row.objectid, key)
+
+        if is_live and (is_free or is_held) and is_stray():
+            # The producer may know of a destination before this master does.
+            await self._registry.read()
+            self._register_destinations()
+            if is_stray() and not self._master.initLock.locked:
+                await self._redirect(row, report)
+            return
+        is_only_here = row.objectid in self._gated and is_live and self._is_for_me(row, report)
+        if is_only_here or not any(
+            objectid == row.objectid and tuplematch.matchTuple(key, filter_)
+            for objectid, filter_ in self._registry.reporters
+        ):
+            await self._swap(row, None)
+        elif is_held and not self.spares.has(row.objectid, row.name):
+            await self._swap(row, batches.encode({**report, "master": None}))
+
+    async def _redirect(self, row: _Row, report: Any) -> None:
+        """Gives a row whose destination is gone to one that has no row for its event."""
+        known = self.destinations(row.objectid, tuple(report["key"]))
+        heirs = [to for to in known if to not in report["all"]]
+        if heirs:
+            await self._swap(row, batches.encode({**report, "to": heirs[0]}))
+        elif known:
+            await self._swap(row, None)
+        else:
+            plain = {name: report[name] for name in ("master", "key", "message")}
+            await self._swap(row, batches.encode(plain))
+        self.loop.wake()
 
     async def _has_waited(self, row: _Row, report: Any, members: set[int]) -> bool:
         """Whether this master is preferred for a free row, or has waited for the preferred one."""
@@ -237,6 +313,7 @@ class Reports:
             for masterid, wanted in self._registry.by_master.items()
             if masterid in members and not self._peers.is_silent(masterid)
             if any(objectid == row.objectid for objectid, _ in wanted.reporters)
+            if "to" not in report or (row.objectid, report["to"]) in wanted.destinations
         }
         builderid = _needed_builder(report["key"], report["message"])
         if builderid is not None and len(candidates) > 1:

@@ -1,4 +1,4 @@
-"""Queues the events that reporters want, as one row for each reporter and event.
+"""Queues the events that reporters want, as one row for each reporter, destination and event.
 
 The end of a build or buildset is queued in the transaction that ends it. Other events are queued
 when their message is produced. :mod:`.delivery` delivers the rows.
@@ -121,16 +121,21 @@ class Events:
         # The producer reports if it can, because its reporter is configured for its builders.
         own = {one for one in objectids if self._reports.can_report(one, key, message)}
         held = own | self._reports.spares.choose(name, own, objectids - own)
-        texts = {}
+        texts: Texts = {objectid: {} for objectid in objectids}
         for objectid in objectids:
             if objectid in own and not is_whole:
                 self._reports.keep(objectid, name, message)
-            report = {
-                "master": self._master.masterid if objectid in held else None,
-                "key": key,
-                "message": stored,
-            }
-            texts[objectid] = {name: batches.encode(report)}
+            holder = self._master.masterid if objectid in held else None
+            report = {"master": holder, "key": key, "message": stored}
+            # This master's destination comes first.
+            destinations = self._reports.destinations(objectid, key)
+            if destinations:
+                report.update(to=destinations[0], all=destinations)
+            texts[objectid][name] = batches.encode(report)
+            for to in destinations[1:]:
+                texts[objectid][f"{name}-{to}"] = batches.encode(
+                    {**report, "master": None, "to": to}
+                )
         return texts
 
 

@@ -31,6 +31,7 @@ class Registry:
         known: the names of all masters in the database before this one started, by id.
         is_silent: whether the member with an id has stopped beating.
         is_partner: whether a master is known to be no predecessor, and is expected back.
+        has_standby: whether this master has ``standby=True``.
     """
 
     def __init__(
@@ -40,7 +41,10 @@ class Registry:
         known: Mapping[int, str],
         is_silent: Callable[[int], bool],
         is_partner: Callable[[int], bool],
+        *,
+        has_standby: bool,
     ) -> None:
+        self._has_standby = has_standby
         self._master = master
         self._books = books
         self._rows = books.configured
@@ -54,6 +58,9 @@ class Registry:
         self.by_master: dict[int, Configured] = {}
         self.reporters: frozenset[tuple[int, Filter]] = frozenset()
         """All subscriptions of all masters."""
+        self.destinations: frozenset[tuple[int, Filter, str]] = frozenset()
+        """The subscriptions that have a destination. A master with a standby stands in for its
+        partners whatever they have configured, so it leaves theirs out."""
         self._mine = Configured()
         self._written = Configured()
         self._texts: dict[str, str] = {}
@@ -63,12 +70,16 @@ class Registry:
 
     async def load(self) -> None:
         """Reads all rows. This master's last row stays valid until :meth:`replace`."""
-        await self._read()
+        await self.read()
         self._mine = self.by_master.get(self._master.masterid, Configured())
 
     def add(self, more: Configured) -> None:
         """Adds to this master's row."""
         self._set(self._mine | more)
+
+    def has(self, some: Configured) -> bool:
+        """Whether this master's row has these entries."""
+        return some - self._mine == Configured()
 
     def replace(self, wanted: Configured) -> None:
         """Replaces this master's row, after a configuration was applied."""
@@ -87,7 +98,9 @@ class Registry:
     async def exchange(self) -> None:
         """Writes this master's row if it has changed, and reads all rows."""
         pool, me, now = self._master.db.pool, self._master.masterid, int(time.time())
-        mine = replace(self._mine, at=now, is_first_run=self._is_first_run)
+        mine = replace(
+            self._mine, at=now, is_first_run=self._is_first_run, has_standby=self._has_standby
+        )
         dropped, self._dropped = self._dropped, None
         is_old = now > self._written.at + RENEWAL_S
         # The row is missing if a successor took this master for dead.
@@ -97,9 +110,19 @@ class Registry:
             self._master.mq.produce(CHANGED, {})
         if is_old or dropped is not None:
             await patiently(pool.do_with_transaction, self._books.prune, dropped or Configured())
-        await self._read()
+        await self.read()
         if self._predecessors and self._mine == self._written:
             await self._replace_predecessors()
+
+    async def read(self) -> None:
+        """Reads all rows."""
+        texts = await self._master.db.pool.do(self._rows.all)
+        if texts != self._texts:
+            self._texts = texts
+            self.by_master = {
+                int(masterid): Configured.parse(text) for masterid, text in texts.items()
+            }
+            self._index()
 
     async def _replace_predecessors(self) -> None:
         assert self._configured_at is not None, "the configuration decides who they are"
@@ -115,7 +138,7 @@ class Registry:
                 note(f"this master replaces {self._candidates[masterid]}")
                 # Stop queueing its reports before the next round deletes them.
                 self._master.mq.produce(CHANGED, {})
-                await patiently(self._read)
+                await patiently(self.read)
                 self._dropped = (row - self._mine) | (self._dropped or Configured())
                 self.loop.wake()
 
@@ -124,16 +147,15 @@ class Registry:
         self._index()
         self.loop.wake()
 
-    async def _read(self) -> None:
-        texts = await self._master.db.pool.do(self._rows.all)
-        if texts != self._texts:
-            self._texts = texts
-            self.by_master = {
-                int(masterid): Configured.parse(text) for masterid, text in texts.items()
-            }
-            self._index()
-
     def _index(self) -> None:
         me = self._master.masterid
-        others = (wanted.reporters for id_, wanted in self.by_master.items() if id_ != me)
-        self.reporters = self._mine.reporters.union(*others)
+        others = [wanted for id_, wanted in self.by_master.items() if id_ != me]
+        self.reporters = self._mine.reporters.union(*(one.reporters for one in others))
+        apart = (one for one in others if not (one.has_standby and self._has_standby))
+        self.destinations = frozenset(
+            (objectid, filter_, to)
+            for one in (self._mine, *apart)
+            for objectid, to in one.destinations
+            for subscriber, filter_ in one.reporters
+            if subscriber == objectid
+        )

@@ -45,4 +45,5 @@ def overlap_s(row: Configured) -> float:
 
 
 def _size(row: Configured) -> int:
-    return len(row.schedulers) + len(row.sources) + len({objectid for objectid, _ in row.reporters})
+    reporters = {objectid for objectid, _ in row.reporters | row.destinations}
+    return len(row.schedulers) + len(row.sources) + len(reporters)

@@ -60,6 +60,22 @@ def unpack_release(version, directory):
     subprocess.run(["tar", "x"], input=files, cwd=directory, check=True)
 
 
+@contextlib.contextmanager
+def released(master, version):
+    """The start of a master inside the block loads the plug-in of a release."""
+    directory, tac = master.path / "released", master.path / "buildbot.tac"
+    unpack_release(version, directory)
+    usual = tac.read_text()
+    tac.write_text(f"import sys; sys.path.insert(0, {str(directory)!r})\n{usual}")
+    yield
+    tac.write_text(usual)
+    assert is_released(master)
+
+
+def is_released(master):
+    return master.ask("import holdfast; return '/released/' in holdfast.__file__")
+
+
 class Host(Master):
     """A master with its ports, and with a worker if it is an engine."""
 
@@ -103,16 +119,11 @@ class Host(Master):
 
     def start_released(self, version="0.3.0"):
         """Starts the master once with the plug-in of a release."""
-        directory, tac = self.path / "released", self.path / "buildbot.tac"
-        unpack_release(version, directory)
-        usual = tac.read_text()
-        tac.write_text(f"import sys; sys.path.insert(0, {str(directory)!r})\n{usual}")
-        self.farm.start(self)
-        tac.write_text(usual)
-        assert self.is_released()
+        with released(self, version):
+            self.farm.start(self)
 
     def is_released(self):
-        return self.ask("import holdfast; return '/released/' in holdfast.__file__")
+        return is_released(self)
 
     def excuse_errors(self):
         """Marks the tracebacks logged so far as expected."""

@@ -152,6 +152,8 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
         )
     if options.get("smtp"):
         _add_missing(c, workers, options["smtp"])
+    if options.get("pushes_to"):
+        c["services"].append(reporters.HttpStatusPush(options["pushes_to"]))
     if options.get("resuming"):
         # Masters with the plug-in of 0.3.0 use this file too, and cannot import that module.
         from tests.system.buildbot.shared import resuming

@@ -1,0 +1,55 @@
+"""Reporters with one default name count as one only if they report to the same place."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.scale import HANG
+from tests.system.buildbot.mocks import StatusServer
+
+
+def build_on(farm, host):
+    """Runs one build on a master."""
+    revision = f"commit-{len(farm.column('SELECT id FROM builds'))}"
+    idle = [one for one in farm.hosts if one is not host and one.is_running]
+    for one in idle:
+        one.stop_worker()
+    host.start_worker()
+    connected = "SELECT masterid FROM connected_workers"
+    farm.wait(lambda: farm.column(connected) == [host.id], "only its worker is connected")
+    host.hook(revision, "quick")
+    farm.wait(lambda: farm.results(revision) == [0], f"{revision} is built")
+
+
+@pytest.mark.timeout(10 * HANG)
+def test_each_server_hears_of_all_builds(new_farm):
+    with StatusServer() as first, StatusServer() as second:
+        hosts = {"a": {"pushes_to": first.url}, "b": {"pushes_to": second.url}}
+        with new_farm(**hosts) as farm:
+            farm.start()
+            for host in farm.hosts:
+                build_on(farm, host)
+            farm.check()
+        assert sorted(first.finished) == sorted(second.finished) == [1, 2]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(10 * HANG)
+def test_upgrade_loses_and_doubles_no_report(new_farm):
+    with StatusServer() as server, new_farm(a={}, b={"pushes_to": server.url}) as farm:
+        a, b = farm.hosts
+        for host in farm.hosts:
+            host.start_released("0.11.0")
+        b.stop()
+        build_on(farm, a)
+        assert (server.finished, bool(farm.waiting_reports())) == ([], True)
+        farm.start(b)
+        build_on(farm, a)
+        a.reconfigure(pushes_to=server.url)
+        for host in farm.hosts:
+            build_on(farm, host)
+        a.stop()
+        farm.start(a)
+        build_on(farm, a)
+        farm.check()
+        assert sorted(server.finished) == [1, 2, 3, 4, 5]
