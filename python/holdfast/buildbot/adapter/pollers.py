@@ -18,6 +18,7 @@ _P4 = Part("buildbot.changes.p4poller:P4Source")
 _SVN = Part("buildbot.changes.svnpoller:SVNPoller")
 
 _GIT.sets(Use.POLLER, "lastRev workdir")
+_GIT.uses(Use.POLLER, "branches")
 _HG.uses(Use.POLLER, "lastRev")
 _P4.sets(Use.POLLER, "last_change")
 _SVN.sets(Use.POLLER, "last_change")
@@ -38,6 +39,10 @@ GIT_BRANCH = _GIT.hook(Use.POLLER, "_process_changes(newRev, branch)")
 """Ancestors stand in for the commits that this clone lacks."""
 GIT_COMMAND = _GIT.hook(Use.POLLER, "_dovccmd")
 """A poll only logs that ``init`` or ``fetch`` has failed."""
+GIT_LIST = _GIT.hook(Use.POLLER, "_list_remote_refs")
+"""Other masters may want the refs that a function has declined."""
+GIT_REFS = _GIT.hook(Use.POLLER, "_get_refs")
+"""Pollers with one name may poll different refs."""
 GIT_RECONFIGURE = _GIT.hook(Use.POLLER, "reconfigService")
 """A reconfiguration clears ``lastRev``, so a running poll would skip commits."""
 HG_HEAD = _HG.hook(Use.POLLER, "_getHead(branch)")

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.core.supervision import Supervision
+    from holdfast.errors import Claimant
     from holdfast.held_claim import HeldClaim
     from holdfast.state import StateItem, Value, Written
 
@@ -206,6 +207,11 @@ class Cluster:
     def find_source_id(self, name: str) -> Deferred[int]:
         """Returns the cluster's id of a change source, which is created if necessary."""
         return self._deferred(self._sources.find_id(name))
+
+    async def claimants(self) -> dict[str, Claimant | None]:
+        """Returns the owner of each change source, by name."""
+        sources = await self._deferred(self._sources.list_changesources())
+        return {source.name: source.claimant for source in sources}
 
     def hold_claim(
         self, lease: LeaseHolder, source_id: int, queued: Callable[[], None]

@@ -16,7 +16,7 @@ Everything runs on the reactor's thread and does not block.
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Callable, Protocol
 
 from twisted.internet import defer, task
 
@@ -77,9 +77,11 @@ class Ownership:
     Args:
         cluster: the cluster that holds them.
         owner: is notified when a claim is granted or lost.
+        name_of: returns the name in the cluster under which a change source is claimed.
     """
 
-    def __init__(self, cluster: Cluster, owner: Owner) -> None:
+    def __init__(self, cluster: Cluster, owner: Owner, name_of: Callable[[str], str] = str) -> None:
+        self._name_of = name_of
         self._cluster = cluster
         self._name = cluster.master_name
         self._owner = owner
@@ -343,7 +345,7 @@ class Ownership:
         while self._is_wanted(wish) and lease.is_live:
             pause = RETRY_S
             try:
-                source_id = await self._cluster.find_source_id(wish.source)
+                source_id = await self._cluster.find_source_id(self._name_of(wish.source))
                 held = await self._cluster.hold_claim(lease, source_id, wish.answer)
                 # It may have been lost while it waited for the reactor.
                 if held.is_live:

@@ -58,6 +58,7 @@ class _Times:
     overdue: list[float] = field(default_factory=list)
     """The start times of overdue polls that are still running."""
     written_at: float = -math.inf
+    object_name: str = ""
     object_id: int | None = None
     failures: int = 0
     """The polls that have failed on this master since its last success or handover."""
@@ -72,9 +73,13 @@ class PollTimes:
     Args:
         cluster: stores the records.
         limit: the site's ``poll_limit`` in seconds, or None.
+        name_of: returns the name in the cluster under which a change source is claimed.
     """
 
-    def __init__(self, cluster: Cluster, limit: float | None) -> None:
+    def __init__(
+        self, cluster: Cluster, limit: float | None, name_of: Callable[[str], str] = str
+    ) -> None:
+        self._name_of = name_of
         self._cluster = cluster
         self._reactor = cluster.reactor
         self._clock = steady(cluster.reactor)
@@ -201,10 +206,11 @@ class PollTimes:
 
     async def _write(self, source: str, times: _Times) -> bool:
         times.written_at = self._clock.seconds()
-        cluster = self._cluster
+        cluster, name = self._cluster, self._name_of(source)
         try:
-            if times.object_id is None:
-                times.object_id = await cluster.find_object_id(source, CLASS_NAME)
+            if times.object_id is None or times.object_name != name:
+                times.object_id = await cluster.find_object_id(name, CLASS_NAME)
+                times.object_name = name
             found = await cluster.get_value(times.object_id, KEY)
             record = self._merged(times, _decoded(found.value) if found else {})
             if record is None:

@@ -156,6 +156,14 @@ class Guard:
             self._stepping_down.chainDeferred(done)
         return done
 
+    def move(self) -> None:
+        """Gives up the claim or the place in its queue, and claims again at once."""
+        self._give_up()
+        if self.is_idle:
+            self.claim_later(0)
+        else:
+            self.step_down()
+
     def rest(self) -> defer.Deferred[None]:
         """Deactivates the change source, which does not claim again by itself."""
         self._wind_down()

@@ -40,7 +40,8 @@ from holdfast.buildbot.separate.guard import Guard
 from holdfast.buildbot.separate.marks import Marks
 from holdfast.buildbot.separate.order.keeper import Keeper
 from holdfast.buildbot.separate.owned_sources import OwnedSources
-from holdfast.buildbot.separate.owned_state import OwnedState
+from holdfast.buildbot.separate.scoped_claims import ScopedClaims
+from holdfast.buildbot.separate.scoped_state import ScopedState
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -112,13 +113,19 @@ class Separate:
         self._all_stopped: defer.Deferred[None] | None = None
         self._patient_until = steady(master.reactor).seconds() + START_S
         self._cluster = Cluster(self._settings, master)
-        self._ownership = Ownership(self._cluster, self)
+        self._claims = ScopedClaims(
+            self._cluster,
+            lambda source: self._ownership.claim_of(source),
+            lambda source: self._guards[source].move(),
+            lambda name: self._state.stock.ensureLength(master.db.model.objects.c.name, name),
+        )
+        self._ownership: Ownership = Ownership(self._cluster, self, self._claims.name_of)
         limit = self._settings.watchdog
         self._database = Database(master, limit, self._owned_ids, self._database_changed)
         self._watchdog = Watchdog(master.reactor, limit, self._ownership.abandon_lease)
         self._adapting: defer.Deferred[None] = defer.succeed(None)
         self._replacing: defer.Deferred[None] = defer.succeed(None)
-        self._times = PollTimes(self._cluster, self._settings.poll_limit)
+        self._times = PollTimes(self._cluster, self._settings.poll_limit, self._claims.name_of)
         self._requests = PollRequests(self._cluster)
         self._order = Keeper(master, self._cluster, lambda: self._ownership.is_away)
         self._describing = Loop(master.reactor, "storing this master's status", self._describe, 0.5)
@@ -166,6 +173,7 @@ class Separate:
             await self._database.disown()
         self._state.stop()
         self._order.stop()
+        self._claims.stop()
         self._requests.stop()
         self._times.stop()
         self._watchdog.stop()
@@ -184,9 +192,10 @@ class Separate:
             master_name=self._cluster.master_name,
             owned=self.owned,
         )
-        self._state = OwnedState(
+        self._state = ScopedState(
             master.db.state,
             self._cluster.client,
+            scopes=self._claims.scopes,
             deadline=DEADLINE_S,
             claim_of=self._ownership.claim_of,
             is_away=lambda: self._ownership.is_away,
@@ -230,6 +239,7 @@ class Separate:
         for guard in self._guards.values():
             guard.remove()
             self._requests.remove(guard.service)
+            self._claims.remove(guard.service.name)
         self._guards.clear()
         for service in services:
             wake(service)
@@ -271,7 +281,8 @@ class Separate:
         await self._ownership.describe({**self._status(), **self.stalls.status()})
 
     def _status(self) -> dict[str, object]:
-        sources = needing_owners(self.master.config.change_sources)
+        names = needing_owners(self.master.config.change_sources)
+        sources = sorted(map(self._claims.name_of, names))
         return {"layout": "separate", "configured": {"change_sources": sources}}
 
     async def _replace_others(self) -> None:
@@ -333,6 +344,7 @@ class Separate:
         patience = self._patient_until - steady(self.master.reactor).seconds()
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
+        self._claims.loop.wake()
         note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")
 
     def _is_working(self) -> bool:
@@ -367,6 +379,8 @@ class Separate:
                 self,
             )
             self._requests.install(service)
+            if not self._settings.standby:
+                self._claims.add(service)
         return guard
 
     async def _withdraw(self, service: ClusteredBuildbotService) -> None:
@@ -377,6 +391,7 @@ class Separate:
         await self._ownership.withdraw(service.name)
         guard.remove()
         self._requests.remove(service)
+        self._claims.remove(service.name)
         del self._guards[service.name]
         if self._all_stopped is not None and not self._guards:
             self._all_stopped.callback(None)

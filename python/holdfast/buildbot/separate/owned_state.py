@@ -338,11 +338,13 @@ class OwnedState(StateConnector):
         is_foreign = not (write or "").startswith(f"{read.header.cluster_id}/")
         return write == _write_of(read) or (is_foreign and read.mod_revision < self._stale_before)
 
-    async def _store(self, objectid: int, key: str, value: Any) -> Any:
+    async def _store(
+        self, objectid: int, key: str, value: Any, if_revision: int | None = None
+    ) -> Any:
         """Writes a value to the cluster; returns the current value."""
         found = await self._objects.get(objectid)
         try:
-            answer = await self._write(found, key, encoded(value))
+            answer = await self._write(found, key, encoded(value), if_revision)
         except (LeaseLost, OtherCluster, StaleFence) as error:
             source = self._source(found)
             if source is None:

@@ -85,6 +85,16 @@ class Repository:
         self.revisions += added
         return added
 
+    def commit_to(self, branch):
+        """Adds a commit to another branch than ``main``, from which it starts; returns it."""
+        ref = f"refs/heads/{branch}"
+        parent = self._git("for-each-ref", "--format=%(objectname)", ref, cwd=self.path) or "main"
+        who = ["-c", "user.name=Test", "-c", "user.email=test@example.org"]
+        made = ["commit-tree", "-p", parent.strip(), "-m", branch, "main^{tree}"]
+        revision = self._git(*who, *made, cwd=self.path).strip()
+        self._git("update-ref", ref, revision, cwd=self.path)
+        return revision
+
     @staticmethod
     def _git(*args, cwd, **kwargs):
         return subprocess.run(
