@@ -2,10 +2,6 @@
 //!
 //! The cluster puts the target first in the queue, and asks the owner to stop. `move_progress.rs` follows it from there.
 //!
-//! Below feature level 6 no master can jump the queue. The command then sends every master ahead of the target to the
-//! back, and releases the owner's claim. If it is killed while a master is out of the queue, that master asks again
-//! only when its watch restarts or the change source stays free.
-//!
 //! Invariants:
 //! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
 //!   the current claim was made by hand (without a lease) and the queue is empty, the target can be any known master.
@@ -15,7 +11,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{ChangeSource, Claimant, Error, Master};
+use holdfast_client::{ChangeSource, Master};
 use tokio::time::{Instant, sleep};
 
 use super::claim::{claim_text, find, granted, release_line, say_granted};
@@ -55,32 +51,17 @@ pub(super) async fn run(
     let wait = args.wait.unwrap_or((timeout / 2).min(MOVE_WAIT_MAX));
     let deadline = Instant::now() + timeout + args.wait.unwrap_or_default();
     let mut mover = Mover { name, master, wait, extension: Duration::ZERO, deadline, output };
-    let (sources, mut has_moved) = (connection.client.change_sources(), false);
+    let sources = connection.client.change_sources();
     let id = find(connection, name).await?.id;
     loop {
         // Read the queue first, then the owner. In the other order, both reads would miss a waiter that becomes owner.
-        let read =
-            async { Outcome::Ok((queue(connection, id).await?, find(connection, name).await?)) };
-        let (queue, source) = match read.await {
-            Err(failure) if has_moved && Instant::now() >= deadline => {
-                return Err(mover.unknown(&failure.what));
-            }
-            Err(failure)
-                if has_moved && [Code::NoQuorum, Code::Unreachable].contains(&failure.code) =>
-            {
-                continue;
-            }
-            read => read?,
-        };
+        let (queue, source) = (queue(connection, id).await?, find(connection, name).await?);
         let owner = source.claimant.as_ref();
         if let Some(owner) = owner.filter(|owner| owner.master_name == *master) {
-            if has_moved {
-                mover.say_moved(owner.token, OldOwner::NotAsked, false);
-            } else if connection.call(sources.is_moving(id, owner)).await? {
+            if connection.call(sources.is_moving(id, owner)).await? {
                 return Err(leaving(name, master));
-            } else {
-                say_granted(output, "unchanged", name, master, owner.token);
             }
+            say_granted(output, "unchanged", name, master, owner.token);
             return Ok(());
         }
         if Instant::now() >= deadline {
@@ -94,77 +75,27 @@ pub(super) async fn run(
         if let (Some(owner), None, None) = (owner, args.wait, call.timeout) {
             mover.extension = owner.lease_remaining.min(LEASE_WAIT_MAX).saturating_sub(wait);
         }
-        match sources.begin_move(id, lease, wait).await {
-            Ok(Some(begun)) => {
-                if noting_interruption(output, GOES_ON, mover.follow(&begun)).await? {
-                    return Ok(());
-                }
-                let source = find(connection, name).await.map_err(|it| mover.unknown(&it.what))?;
-                return Err(overtaken(&source, master));
+        if let Some(begun) = connection.ok(sources.begin_move(id, lease, wait).await).await? {
+            if noting_interruption(output, GOES_ON, mover.follow(&begun)).await? {
+                return Ok(());
             }
-            Ok(None) => {}
-            Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
-                let ahead = queue.iter().take_while(|it| it.name != *master);
-                has_moved |= make_way(connection, id, ahead, owner).await?;
-            }
-            Err(error) => return Err(connection.explain(&error).await),
+            let source = find(connection, name).await.map_err(|it| mover.unknown(&it.what))?;
+            return Err(overtaken(&source, master));
         }
         sleep(LOOK_AGAIN_AFTER).await;
     }
 }
 
-/// Moves a change source below feature level 6. Returns whether that has ended the owner's claim.
-async fn make_way(
-    connection: &Connection,
-    source: i64,
-    ahead: impl Iterator<Item = &Master>,
-    owner: Option<&Claimant>,
-) -> Outcome<bool> {
-    let _finishes_first = StopSignals::listen()?;
-    let stays =
-        |failure: Failure| failure.and_help("the order of the waiting masters may have changed");
-    for master in ahead {
-        put_behind(connection, source, master).await.map_err(stays)?;
-    }
-    let Some(owner) = owner else { return Ok(false) };
-    connection
-        .call(connection.client.change_sources().release(source, owner.token))
-        .await
-        .map_err(stays)
-}
-
 /// The masters that wait for a change source, in the order in which they will get it.
 async fn queue(connection: &Connection, source: i64) -> Outcome<Vec<Master>> {
     let leases = connection.call(connection.client.change_sources().waiting(source)).await?;
-    let Some(leases) = leases else {
-        let what = "the node that answers does not say which masters wait";
-        return Err(Failure::new(Code::Refused, what)
-            .cause("it is of an older release")
-            .help("nothing was changed; upgrade all nodes, then repeat"));
-    };
+    let leases = leases.unwrap_or_default();
     if leases.is_empty() {
         return Ok(Vec::new());
     }
     let masters = connection.call(connection.client.masters().list()).await?;
     let of_lease = |lease| masters.iter().find(|master| master.lease == Some(lease)).cloned();
     Ok(leases.into_iter().filter_map(of_lease).collect())
-}
-
-/// Moves a master to the back of the queue.
-async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Outcome<()> {
-    let Some(lease) = master.lease else { return Ok(()) };
-    let sources = connection.client.change_sources();
-    let moved = async {
-        if sources.stop_awaiting(lease, source).await? {
-            sources.await_claim(lease, source).await?;
-        }
-        Ok(())
-    };
-    match moved.await {
-        // The master's lease has ended, so the master is no longer in the queue.
-        Err(Error::Refused { reason, .. }) if reason == "LEASE_LOST" => Ok(()),
-        result => connection.ok(result).await,
-    }
 }
 
 /// Moves the change source to a master that is not queued. This works only for a manual claim, which has no lease.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, Options, released, skip};
+use holdfast_cluster_tests::{Cluster, Options, skip};
 
 use crate::quick::commands::transcripts::check;
 
@@ -43,12 +43,6 @@ async fn a_stuck_owner_gives_way() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_stops_first() -> anyhow::Result<()> {
     run("moves.txt", &[]).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn masters_movers_and_nodes_of_0_8_0() -> anyhow::Result<()> {
-    let Some(old) = released("0.8.0")? else { return Ok(()) };
-    run("released.txt", &[("OLD", &old.to_string_lossy())]).await
 }
 
 #[test]
