@@ -11,7 +11,7 @@ use super::ready;
 use super::report::NodeLine;
 use super::survey::{Standing, Survey};
 use crate::cluster::Probe;
-use crate::cluster::local::{LocalCluster, Lock, Places};
+use crate::cluster::local::{self, LocalCluster, Lock, Places};
 use crate::cluster::status::look;
 use crate::output::{Failure, Outcome, Output, Progress};
 use crate::system::noting_interruption;
@@ -106,6 +106,7 @@ async fn choose(launch: &mut Launch<'_>) -> Outcome<(u64, Lock)> {
 /// Starts the node under the lock, so that no other join chooses it. Waits until it votes and has applied a test write.
 async fn bring_in(launch: &mut Launch<'_>, id: u64, lock: Lock) -> Outcome<NodeLine> {
     let mut cluster = LocalCluster::require(launch.places)?;
+    let endpoints = local::chosen::choose(launch.places, &cluster)?;
     launch.start(&mut cluster, &lock, |_, node| node.id == id).await?;
     drop(lock);
     let _waiting = Progress::start(launch.output, format!("waiting for {} to vote", node_name(id)));
@@ -113,7 +114,7 @@ async fn bring_in(launch: &mut Launch<'_>, id: u64, lock: Lock) -> Outcome<NodeL
     let mut startup = launch.startup(&cluster);
     startup.until_recorded(node).await?;
     startup.until_votes(id).await?;
-    let revision = ready::write(&cluster.endpoints(), deadline).await?;
+    let revision = ready::write(&endpoints, deadline).await?;
     let seen = startup.until_applied(id, revision).await?;
     launch.note_joined(node).await?;
     Ok(NodeLine::of(&node[0], &seen))

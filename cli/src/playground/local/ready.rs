@@ -9,7 +9,7 @@ use super::spawn::Started;
 use crate::cluster::local::LocalNode;
 use crate::cluster::probe::{self, NODE_WITHIN, NodeStatus, Seen};
 use crate::cluster::status::{Assessment, Verdict, look};
-use crate::cluster::{Probe, connect};
+use crate::cluster::{Probe, connect, credential};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
@@ -178,7 +178,7 @@ pub(super) fn of_cluster(endpoints: &[String], seen: &BTreeMap<String, Seen>) ->
 /// Makes a test write to prove that the cluster can commit. Returns the write's revision.
 pub(crate) async fn write(endpoints: &[String], deadline: Instant) -> Outcome<u64> {
     let within = deadline.saturating_duration_since(Instant::now()).max(NODE_WITHIN);
-    let client = Client::connect(ClientConfig {
+    let client = credential::client(ClientConfig {
         namespace: NAMESPACE.to_owned(),
         call_timeout: within,
         ..ClientConfig::new(endpoints.iter().cloned())
