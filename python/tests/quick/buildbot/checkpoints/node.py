@@ -93,7 +93,7 @@ class Held:
 class Link(Cluster):
     """One master's connection. It also takes the place of the client's engine."""
 
-    deadline, removed_objects = 5.0, ()
+    deadline = 5.0
 
     def __init__(self, node, reactor, name):
         self.node, self.reactor, self.runtime = node, reactor, self
