@@ -4,8 +4,6 @@ The first call opens the stream, which lives as long as its connection. A call o
 sent at once. Otherwise calls are batched and sent in the loop's next round. If the stream ends or
 breaks, its unanswered calls count as lost and are retried (``attempts``).
 
-A node that does not support these streams gets each call separately.
-
 A stream names the cluster that its calls are for, and the node checks that when the stream opens.
 So calls for another cluster use a separate stream, as do the first calls, which name no cluster.
 
@@ -47,7 +45,6 @@ class Pipeline:
         # Held briefly, never during callbacks. Taken before the connection's lock.
         self._lock = threading.Lock()
         self._exchange: _Exchange | None = None
-        self._is_unknown = False  # the node does not support pipelines
 
     def call(
         self, path: str, seconds: float, request: bytes, cluster: str = ""
@@ -60,7 +57,7 @@ class Pipeline:
         Raises:
             Status: it was not carried out, as far as the node or the connection can tell.
         """
-        if self._is_unknown or len(request) > _REQUEST_BYTES_MAX:
+        if len(request) > _REQUEST_BYTES_MAX:
             return None
         with self._lock:
             exchange = self._exchange
@@ -93,31 +90,15 @@ class Pipeline:
     def take(self, exchange: _Exchange, number: int) -> Future[bytes] | None:
         """Removes and returns the future of an answered call; None if it was abandoned."""
         with self._lock:
-            owed = exchange.owed.pop(number, None)
-        return None if owed is None else owed[0]
+            return exchange.owed.pop(number, None)
 
     def end(self, exchange: _Exchange, status: rpc.Status) -> None:
         """Handles the end of the stream, whose remaining calls will not be answered."""
         with self._lock:
             exchange.has_ended = True
             owed, exchange.owed = exchange.owed, {}
-            # An unknown call gets its own status, so this one means that pipelines are unknown.
-            self._is_unknown |= status.code == rpc.UNIMPLEMENTED and not status.is_local
-        for answer, path, seconds, request in owed.values():
-            if self._is_unknown:
-                self._call_by_itself(answer, path, seconds, request, exchange.cluster)
-            else:
-                task.fail(answer, status)
-
-    def _call_by_itself(
-        self, answer: Future[bytes], path: str, seconds: float, request: bytes, cluster: str
-    ) -> None:
-        headers = self._link.headers.block(path, seconds, cluster)
-        alone = rpc.unary(self._link.connection, headers, request)
-        task.pass_on(alone, answer)
-
-
-_Owed = tuple["Future[bytes]", str, float, bytes]
+        for answer in owed.values():
+            task.fail(answer, status)
 
 
 class _Exchange:
@@ -130,7 +111,7 @@ class _Exchange:
         self._stream: Stream | None = None
         self._queue: list[PipedCall] = []
         self._last = 0
-        self.owed: dict[int, _Owed] = {}
+        self.owed: dict[int, Future[bytes]] = {}
         self.has_ended = False
 
     # The methods below are called with the pipeline's lock held.
@@ -149,7 +130,7 @@ class _Exchange:
         self._last = number = self._last + 1
         answer: Future[bytes] = Promise(self._pipeline.loop)
         is_alone = not self.owed
-        self.owed[number] = (answer, path, seconds, request)
+        self.owed[number] = answer
         timeout_ms = max(1, int(seconds * 1000))
         self._queue.append(
             PipedCall(id=number, method=path, timeout_ms=timeout_ms, message=request)

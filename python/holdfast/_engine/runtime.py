@@ -203,10 +203,6 @@ class Runtime:
                 raise SourceRemoved(
                     error.reason, error.message, error.fields, error.header
                 ) from None
-            # Releases up to 0.8.0 say this, and nothing else tells their refusal from others.
-            if error.message.startswith("fence.lock is empty"):
-                message = "a node runs a release without commits under a claim; upgrade all nodes"
-                raise Refused("UPGRADE_PENDING", message, None, error.header) from None
             raise
 
     def note_stale(self, source: int, token: int) -> None:

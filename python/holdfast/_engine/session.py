@@ -38,7 +38,7 @@ from holdfast._engine.task import wait
 from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import KeepSessionRequest, OpenSessionRequest
 from holdfast._wire.common_pb2 import WriteContext
-from holdfast.errors import HoldfastError, NotApplied, OtherCluster, Unavailable
+from holdfast.errors import Header, HoldfastError, NotApplied, OtherCluster, Refused, Unavailable
 
 if TYPE_CHECKING:
     from typing import Protocol
@@ -66,6 +66,8 @@ log = logging.getLogger("holdfast")
 
 UNDECIDED_MAX = 256
 """Most undecided writes in one session. The cluster refuses more."""
+_ID_MIN = 1 << 40
+"""A cluster that issues lower session ids may have a node that ignores the fence of a commit."""
 
 
 class Sessions:
@@ -82,7 +84,7 @@ class Sessions:
 
         Raises:
             NotApplied: no session could be opened by the deadline.
-            Refused: the cluster refuses to open more sessions.
+            Refused: the cluster refuses to open more sessions, or is too old (``OLD_RELEASE``).
         """
         while True:
             session = self._usable()
@@ -373,4 +375,7 @@ async def _open(reader: Reader, idle: float, deadline: Deadline) -> Session:
     began = boottime.now()
     request = OpenSessionRequest(idle_ms=arguments.milliseconds("session_idle", idle))
     opened = await reader.read(calls.OPEN_SESSION, request, deadline)
+    if opened.session_id < _ID_MIN:
+        message = "this node is too old; upgrade the nodes first"
+        raise Refused("OLD_RELEASE", message, None, Header.of(opened.header))
     return Session(opened.session_id, opened.idle_ms / 1000, began, opened.header.cluster_id)

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast import errors
-from holdfast._engine.waiting import result_of, run
-from holdfast._wire import calls, locks_pb2, stm_pb2
+from holdfast._engine.waiting import result_of
+from holdfast._wire import calls, stm_pb2
 
 from .errors import BusyRetry, ClusterReplaced, CommitUncertain, ConcurrentUpdate
 from .key import Key, encode
@@ -24,7 +24,6 @@ from .reading import Reader, remaining, until
 from .value import Content, Variable, from_wire
 
 if TYPE_CHECKING:
-    from holdfast._engine.context import Context
     from holdfast._engine.engine import Pending
     from holdfast.changesources import AnyFence
 
@@ -34,8 +33,6 @@ TRANSACTION_BYTES_MAX = 8 << 20
 """The largest size of a commit, in bytes: its values, and its keys in comparisons and writes."""
 VALUE_BYTES_MAX = 1 << 20
 """The largest size of a value, in bytes."""
-_SESSIONS_FROM_MIN = 1 << 40
-"""Only a cluster without a node of release 0.1.0 issues session ids from here on."""
 
 
 @dataclass(frozen=True)
@@ -232,9 +229,6 @@ class Commit:
         """
         left = remaining(deadline)
         if self._pending is None:
-            if self._request.fence.changesource_id:
-                context = self._reader.client.context.at_most(min(self._budget, left))
-                run(lambda: _check_fences_are_read(context))
             began = self._reader.client.engine.begin(
                 calls.COMMIT,
                 self._request,
@@ -282,16 +276,3 @@ class Commit:
 
 def _busy(cause: errors.HoldfastError) -> BusyRetry:
     return BusyRetry(f"busy; nothing was committed: {cause}", cause.attempts, cause.header)
-
-
-async def _check_fences_are_read(context: Context) -> None:
-    """Raises if a node may run release 0.1.0, which has claims but ignores a commit's fence."""
-    session = await context.engine.runtime.sessions.current(context.deadline())
-    if session.id >= _SESSIONS_FROM_MIN:
-        return
-    # The session may be older than the upgrade. This is refused before it, and frees nothing after.
-    request = locks_pb2.ReleaseLockRequest(namespace=context.namespace, name="holdfast", token=1)
-    try:
-        await context.write(calls.RELEASE_LOCK, request)
-    except errors.OutcomeUnknown as error:
-        raise errors.NotApplied(error.summary, error.attempts, error.header) from error

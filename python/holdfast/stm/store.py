@@ -98,8 +98,7 @@ class Store:
     def with_fence(self, fence: AnyFence) -> Store:
         """Returns the same store for the holder of a claim or a lock.
 
-        Its commits raise StaleFence if that is no longer held when they are applied. Commits under
-        a claim are refused while a node runs release 0.8.0 or older.
+        Its commits raise StaleFence if that is no longer held when they are applied.
         """
         arguments.check("fence", fence, "AnyFence | None")
         store = copy.copy(self)

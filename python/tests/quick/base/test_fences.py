@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast import BadRequest, NotFound, Refused, StaleFence, aio, twisted
+from holdfast import BadRequest, NotFound, StaleFence, aio, twisted
 from holdfast.changesources import LockFence
 from holdfast.client import State
 from holdfast.stm import Plan, Store
@@ -147,18 +147,3 @@ def test_the_fence_of_a_removed_source_is_stale(client, object_id):
                 write(*arguments, "key")
             assert isinstance(raised.value, NotFound)
             assert raised.value.reason == "UNKNOWN_CHANGE_SOURCE"
-
-
-def test_an_old_nodes_refusal_of_a_commit_under_a_claim_names_the_upgrade(client, monkeypatch):
-    client.changesources.find_id("git")
-    store = Store(client).with_fence(client.changesources.parse_fence("git:1"))
-    refusal = BadRequest("BAD_REQUEST", "fence.lock is empty; name a lock")
-
-    async def as_0_8_0(*_):
-        raise refusal
-
-    with monkeypatch.context() as patch:
-        patch.setattr("holdfast._engine.attempts.run", as_0_8_0)
-        with pytest.raises(Refused) as raised:
-            store.prepare(Plan().delete("key")).commit()
-    assert raised.value.reason == "UPGRADE_PENDING"

@@ -61,14 +61,6 @@ def test_calls_given_up_are_not_waited_for(held):
     wait_until(lambda: not pipeline._exchange.owed, "all have had their answers")
 
 
-def test_node_that_does_not_know_such_streams_gets_each_call_by_itself(held):
-    pipeline, reads, proxy = held
-    pipeline.end(pipeline._exchange, rpc.Status(rpc.UNIMPLEMENTED, "no such method"))
-    assert pipeline.call("/holdfast.v1.State/GetState", 1.0, b"") is None
-    proxy.up = Flow.PASS
-    assert {read.result(HANG).value for read in reads} == {b"1"}
-
-
 def test_stream_that_ends_is_opened_anew(held):
     pipeline, reads, proxy = held
     before = pipeline._exchange

@@ -4,13 +4,11 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import json
 import pathlib
 import socket
 import socketserver
-import struct
 import threading
 import time
 
@@ -20,6 +18,7 @@ from h2.events import DataReceived, RequestReceived
 from holdfast import Client, NotApplied, OutcomeUnknown, Refused, Unavailable
 from holdfast._engine import rpc
 from holdfast._wire import calls
+from holdfast._wire.pipeline_pb2 import ExchangeRequest, ExchangeResponse, PipedAnswer
 from tests.support.patience import hurried
 from tests.support.peer import Peer
 from tests.support.scale import HANG, expiring
@@ -29,8 +28,11 @@ VECTORS = json.loads(
     (pathlib.Path(__file__).parents[4] / "proto/vectors/outcomes.json").read_text()
 )
 CLUSTER = "0192f0c1-2c5e-7000-8000-000000000001"
+PIPELINE = "/holdfast.v1.Pipeline/Exchange"
+SESSION = 1 << 40
+"""The lowest id that a client accepts."""
 ANSWERS = {
-    calls.OPEN_SESSION: {"session_id": 100, "idle_ms": 600_000},
+    calls.OPEN_SESSION: {"idle_ms": 600_000},
     calls.CLOSE_SESSION: {},
     calls.STATUS: {},
     calls.SET_STATE: {"written": True},
@@ -44,46 +46,68 @@ class Connection(socketserver.BaseRequestHandler):
 
     def handle(self):
         self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.peer, opened = Peer(self.request), {}
+        self.peer, streams = Peer(self.request), {}
         with contextlib.suppress(ConnectionError):
             while data := self.request.recv(1 << 16):
                 for event in self.peer.h2.receive_data(data):
                     if isinstance(event, RequestReceived):
-                        opened[event.stream_id] = dict(event.headers)[":path"]
-                    elif isinstance(event, DataReceived) and event.stream_id in opened:
-                        self.take(event.stream_id, opened.pop(event.stream_id), event.data[5:])
+                        streams[event.stream_id] = dict(event.headers)[":path"], rpc.Incoming()
+                        if streams[event.stream_id][0] == PIPELINE:
+                            self.peer.h2.send_headers(event.stream_id, [(":status", "200")])
+                    elif isinstance(event, DataReceived):
+                        path, incoming = streams[event.stream_id]
+                        for message in incoming.take_data(event.data):
+                            take = self.take_piped if path == PIPELINE else self.take_single
+                            take(event.stream_id, path, message)
                 self.peer.flush()
 
-    def take(self, stream, path, message):
+    def take_piped(self, stream, _path, message):
+        for call in ExchangeRequest.FromString(message).calls:
+            if (answer := self.answer(call.method, call.message)) is not None:
+                answer.id = call.id
+                answers = ExchangeResponse(answers=[answer]).SerializeToString()
+                self.peer.h2.send_data(stream, rpc.enveloped(answers))
+
+    def take_single(self, stream, path, message):
+        answer = self.answer(path, message)
+        if answer.code == rpc.OK:
+            self.peer.answer(stream, rpc.enveloped(answer.message))
+        else:
+            headers = [(":status", "200"), ("grpc-status", str(answer.code))]
+            self.peer.h2.send_headers(stream, headers, end_stream=True)
+
+    def answer(self, path, message):
+        """Returns None for silence."""
         call = next((call for call in ANSWERS if call.path == path), None)
+        if call is None:
+            return failure(rpc.UNIMPLEMENTED)
         fates, seen, fate = self.server.fates, self.server.seen, "answer"
         if call in (calls.SET_STATE, calls.GET_STATE):
             fate = fates[min(len(seen), len(fates) - 1)]
             seen.append(call.request.FromString(message))
             time.sleep(self.server.holds_for)
-        if call is None:
-            self.fail(stream, rpc.UNIMPLEMENTED)
-        elif fate == "answer":
-            header = {"cluster_id": CLUSTER, "node_id": 1}
-            answer = call.response(header=header, **ANSWERS[call]).SerializeToString()
-            self.peer.answer(stream, struct.pack(">BI", 0, len(answer)) + answer)
-        elif fate == "cut":
+        if fate == "cut":
             raise ConnectionAbortedError
-        elif fate != "silence":
-            self.fail(stream, **VECTORS["statuses"][fate])
+        if fate != "answer":
+            return None if fate == "silence" else failure(**VECTORS["statuses"][fate])
+        response = call.response(header={"cluster_id": CLUSTER, "node_id": 1}, **ANSWERS[call])
+        if call == calls.OPEN_SESSION:
+            response.session_id = self.server.session
+        return PipedAnswer(message=response.SerializeToString())
 
-    def fail(self, stream, code, reason=None, metadata=None):
-        headers = [(":status", "200"), ("grpc-status", str(code))]
-        if reason:
-            details = encoded_status(code, reason, "holdfast", {"cluster_id": CLUSTER, **metadata})
-            headers.append(("grpc-status-details-bin", base64.b64encode(details)))
-        self.peer.h2.send_headers(stream, headers, end_stream=True)
+
+def failure(code, reason=None, metadata=None):
+    if reason is None:
+        return PipedAnswer(code=code)
+    details = encoded_status(code, reason, "holdfast", {"cluster_id": CLUSTER, **metadata})
+    return PipedAnswer(code=code, details=details)
 
 
 @pytest.fixture
 def node(script):
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Connection) as node:
         node.fates, node.seen, node.holds_for = script["fates"], [], 0.0
+        node.session = SESSION
         threading.Thread(target=node.serve_forever, args=(0.01,), daemon=True).start()
         yield node
         node.shutdown()
@@ -107,7 +131,8 @@ def test_script_ends_in_its_outcome(script, node, request):
     assert reported == script["outcome"]
     assert len(node.seen) == copies if copies else len(node.seen) >= len(script["fates"])
     for nth, copy in enumerate(node.seen if is_write else []):
-        assert (copy.context.session_id, copy.context.seq, copy.context.resent) == (100, 1, nth > 0)
+        context = copy.context
+        assert (context.session_id, context.seq, context.resent) == (SESSION, 1, nth > 0)
 
 
 # The refusal of an attempt sent just before the deadline would arrive too late.
@@ -119,3 +144,14 @@ def test_late_no_is_not_followed_by_another_copy(node):
         with hurried(expiring(1.5), client), pytest.raises((NotApplied, OutcomeUnknown)):
             client.state.set(1, "key", b"value")
     assert len(node.seen) == 2
+
+
+@pytest.mark.parametrize("script", [{"fates": ["answer"]}], ids=["old"])
+def test_node_that_may_ignore_fences_gets_no_write_until_it_is_upgraded(node):
+    node.session = SESSION - 1
+    with Client(f"127.0.0.1:{node.server_address[1]}") as client:
+        with pytest.raises(Refused, match=r"^this node is too old; upgrade the nodes first$") as no:
+            client.state.set(1, "key", b"value")
+        assert (no.value.reason, node.seen) == ("OLD_RELEASE", [])
+        node.session = SESSION
+        assert client.state.set(1, "key", b"value")
