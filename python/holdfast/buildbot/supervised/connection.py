@@ -38,7 +38,7 @@ class Connection:
             # A daemon that a build starts must not keep the directory's lock.
             with contextlib.suppress(OSError):
                 os.set_inheritable(descriptor, descriptor <= 2)
-        self.report = Report(version=__version__, pulse=0)
+        self.report = Report(version=__version__)
         self.attach(on_orders=lambda: None, is_hung=lambda: False)
         self._changing = threading.RLock()
         self._sending = threading.Lock()

@@ -191,7 +191,7 @@ class Supervised:
             self._connection.tell(last_line=logger.formatEvent(event)[:200])
 
     async def _beat(self) -> None:
-        pulse = (self._connection.report.pulse or 0) + 1
+        pulse = self._connection.report.pulse + 1
         if self._standing is not None:
             self._report(pulse=pulse)
         else:

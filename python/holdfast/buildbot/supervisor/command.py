@@ -13,7 +13,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, TextIO
 
-from holdfast.buildbot.supervisor import directory, legacy, neighbours, processes, sockets, status
+from holdfast.buildbot.supervisor import directory, neighbours, processes, sockets, status
 from holdfast.buildbot.supervisor.arguments import has_buildbot, parser, pass_on
 from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.occupancy import Occupancy
@@ -130,6 +130,11 @@ def _restart(arguments: argparse.Namespace) -> int:
     if end is None:
         return _start(arguments)
     supervisor = _ask(end, arguments, command="status")["supervisor"]
+    if "python" not in supervisor:
+        # It would ignore the new Python and the flags, and report a success.
+        what = "the running supervisor is too old for this command"
+        advice = f"{_STOP_AND_START}\nunder systemd, restart the unit"
+        raise Failure("old-supervisor", what, f"it is of Holdfast {supervisor['version']}", advice)
     is_giving = arguments.replace_env or os.environ.get("MAINPID") == str(supervisor["pid"])
     variables = {name: x for name, x in os.environ.items() if is_giving or name == "PYTHONPATH"}
     request = {
@@ -141,21 +146,12 @@ def _restart(arguments: argparse.Namespace) -> int:
         "variables": variables,
         "replaces_variables": arguments.replace_env,
     }
-    if "python" in supervisor:
-        before = Environment(supervisor["python"], {})
-        lines = _ask(_running(arguments), arguments, **request)["lines"]
-        if has_buildbot() and not before.has_python(sys.executable):
-            lines.append(f"The masters' Python changes from {before.python} to {sys.executable}.")
-            lines.append("A unit or script that starts the site must lead to the new one too.")
-        return _say({"lines": lines}, arguments)
-    found = neighbours.supervisor(arguments.path)
-    running = None if found is None else legacy.environment_of(found)
-    warnings = legacy.check(request, running, supervisor["pid"])
+    before = Environment(supervisor["python"], {})
     lines = _ask(_running(arguments), arguments, **request)["lines"]
-    after = _ask(_running(arguments), arguments, command="status")
-    if after["restart"] is None:
-        status.refuse_failed_services(after["warnings"])
-    return _say({"lines": [*lines, *(f"warning: {one}" for one in warnings)]}, arguments)
+    if has_buildbot() and not before.has_python(sys.executable):
+        lines.append(f"The masters' Python changes from {before.python} to {sys.executable}.")
+        lines.append("A unit or script that starts the site must lead to the new one too.")
+    return _say({"lines": lines}, arguments)
 
 
 def _await_start(arguments: argparse.Namespace) -> socket.socket | None:

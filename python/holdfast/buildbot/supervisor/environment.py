@@ -36,10 +36,7 @@ class Environment:
     def asked(self, request: Mapping[str, Any], supervisor: int) -> tuple[Environment, list[str]]:
         """Returns the environment that a restart asks for, and warnings for its caller."""
         python = request.get("python") or self.python
-        if "variables" not in request:
-            old = f"this command is of Holdfast 0.5.0 and names no Python, so masters use {python}"
-            return Environment(python, self.variables), [] if "python" in request else [old]
-        mine, theirs = self.variables, request["variables"]
+        mine, theirs = self.variables, request.get("variables", self.variables)
         new = {name: value for name, value in theirs.items() if name not in _OF_SUPERVISOR}
         kept = {name: value for name, value in mine.items() if name in _OF_SUPERVISOR}
         warnings = []
@@ -49,7 +46,7 @@ class Environment:
             # A script in ``ExecStart`` may have added secrets.
             if lacking := mine.keys() - kept.keys() - new.keys():
                 warnings.append(
-                    f"the masters keep variables that the unit does not set: {listed(lacking)}. "
+                    f"the masters keep variables that the unit does not set: {_listed(lacking)}. "
                     "restart --replace-env drops them"
                 )
             if new.get("PATH") not in (None, mine.get("PATH")):
@@ -73,7 +70,7 @@ class Environment:
         return identity(self.python) == identity(other)
 
 
-def listed(names: Iterable[str]) -> str:
+def _listed(names: Iterable[str]) -> str:
     """Returns the first few names of the given variables, for a message."""
     ordered = sorted(names)
     more = " and others" if len(ordered) > NAMES_SHOWN_MAX else ""

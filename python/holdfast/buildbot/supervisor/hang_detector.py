@@ -45,7 +45,7 @@ class HangDetector:
     def heard(self, before: Report, report: Report) -> None:
         """Records a report."""
         self.silent_s = self.stopped_s = 0.0
-        if report.pulse is None or report.pulse != before.pulse:
+        if report.pulse != before.pulse:
             self.blocked_s = 0.0
         if report.last_line != before.last_line:
             self.stalled_s = 0.0

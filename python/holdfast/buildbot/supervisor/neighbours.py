@@ -23,11 +23,9 @@ _IN_FOREGROUND = re.compile(
 
 
 class Supervisor(NamedTuple):
-    """A running supervisor, of any release."""
+    """A running supervisor."""
 
     pid: int
-    python: str
-    """The Python of one of the supervisor's masters."""
     is_displaced: bool
     """Whether the supervisor's start path now leads to the working directory instead of its own."""
 
@@ -55,7 +53,7 @@ def supervisor(path: str) -> Supervisor | None:
             is_here = os.path.samefile(f"/proc/{parent}/cwd", ".")
             is_namesake = words[5:6] == [path] and os.path.samefile(f"/proc/{pid}/root", "/")
             if (is_here or is_namesake) and _shares_directory(pid, parent):
-                found.append(Supervisor(parent, words[0], not is_here))
+                found.append(Supervisor(parent, not is_here))
     return min(found, key=lambda one: one.is_displaced, default=None)
 
 

@@ -21,7 +21,6 @@ from holdfast.buildbot.supervisor.directory import NODE, NODE_LOG, note
 
 if TYPE_CHECKING:
     import subprocess
-    from collections.abc import Sequence
 
 UNHEARD_S = 15.0
 """The node is killed if it has granted no master a lease for this long, in seconds."""
@@ -37,8 +36,8 @@ _OPTIONS = [
 class Node:
     """The node, whether it runs or not."""
 
-    def __init__(self, locks: Sequence[int]) -> None:
-        self._locks = locks
+    def __init__(self, lock: int) -> None:
+        self._lock = lock
         self._has_formed = False
         self._process: subprocess.Popen[bytes] | None = None
         self._backoff = processes.Backoff()
@@ -135,7 +134,7 @@ class Node:
                 NODE_LOG.unlink(missing_ok=True)
             with NODE_LOG.open("ab") as log:
                 self._process = processes.spawn(
-                    command, env=env, stdout=log, stderr=log, pass_fds=self._locks
+                    command, env=env, stdout=log, stderr=log, pass_fds=[self._lock]
                 )
         except OSError as error:
             self._complain(str(error))

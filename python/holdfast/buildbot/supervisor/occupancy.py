@@ -1,8 +1,8 @@
-"""The supervisor's hold on its directory: the locks, the control socket and the pid file.
+"""The supervisor's hold on its directory: the lock, the control socket and the pid file.
 
 A deploy may delete any of its files, so the lock that counts is on the directory itself. It is a
-lock of fcntl(2), which leaves flock(1) on the directory to the site's scripts. The ``flock`` on
-``.holdfast`` keeps out releases 0.5.0 and 0.6.0.
+lock of fcntl(2), which leaves flock(1) on the directory to the site's scripts.
+A supervisor that answers on the control socket keeps a second one out even without that lock.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ import socket
 import struct
 import time
 from pathlib import Path
-from typing import Callable
 
 from holdfast.buildbot.supervisor import directory, neighbours, processes
 from holdfast.buildbot.supervisor.directory import CONTROL, ERROR_LOG, HOME, PID_FILE, note
@@ -49,10 +48,9 @@ class Occupancy:
 
     def __init__(self, *, is_foreground: bool) -> None:
         self.is_foreground = is_foreground
-        self.locks = [_locked(".", _lock_directory)]
-        """The descriptors that all children inherit."""
+        self.lock = _take_directory()
+        """The descriptor that all children inherit."""
         directory.make_home()
-        self.locks.append(_locked(str(HOME), _flock))
         neighbours.refuse_stock_master()
         self.door = self._open_door()
         self._missing_s: float | None = None
@@ -97,8 +95,7 @@ class Occupancy:
 
     def let_go(self) -> None:
         """Closes this process's descriptors, after a child has inherited them."""
-        for lock in self.locks:
-            os.close(lock)
+        os.close(self.lock)
         self.door.close()
 
     def leave(self) -> None:
@@ -131,13 +128,6 @@ class Occupancy:
 
     def _repair(self) -> None:
         directory.make_home()
-        if not os.path.samestat(os.fstat(self.locks[1]), HOME.stat()):
-            lock = os.open(HOME, os.O_RDONLY)
-            try:
-                _flock(lock)
-                os.dup2(lock, self.locks[1], inheritable=False)
-            finally:
-                os.close(lock)
         if not (self.is_foreground or ERROR_LOG.exists()):
             with ERROR_LOG.open("ab") as errors:
                 os.dup2(errors.fileno(), 2)
@@ -161,15 +151,15 @@ def lock_name() -> str:
     return hashlib.sha256(f"{boot} {place.st_dev} {place.st_ino}".encode()).hexdigest()[:12]
 
 
-def _locked(path: str, take: Callable[[int], None]) -> int:
-    lock = os.open(path, os.O_RDONLY)
+def _take_directory() -> int:
+    lock = os.open(".", os.O_RDONLY)
     for _ in range(round(LOCK_S / 0.05)):
-        with contextlib.suppress(BlockingIOError):
-            take(lock)
-            return lock
         if end := directory.connect():
             end.close()
             break
+        with contextlib.suppress(BlockingIOError):
+            _lock_directory(lock)
+            return lock
         time.sleep(0.05)
     os.close(lock)
     pid = directory.named_pid()
@@ -179,10 +169,6 @@ def _locked(path: str, take: Callable[[int], None]) -> int:
         f"its supervisor is process {pid}" if pid else "another process has locked its directory",
         "holdfast-buildbot restart loads new code, and holdfast-buildbot status shows the masters",
     )
-
-
-def _flock(lock: int) -> None:
-    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def _lock_directory(lock: int) -> None:
@@ -198,7 +184,7 @@ def _lock_directory(lock: int) -> None:
         if error.errno != errno.EINVAL:
             raise
         # This kernel has no locks of open files.
-        _flock(lock)
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return
     if call(_F_OFD_GETLK, fcntl.F_WRLCK) != fcntl.F_UNLCK:
         call(_F_OFD_SETLK, fcntl.F_UNLCK)

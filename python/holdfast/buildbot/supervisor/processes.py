@@ -53,12 +53,12 @@ class Backoff:
 class Sweeper:
     """A process that ends the masters' sessions if the supervisor is killed."""
 
-    def __init__(self, locks: Sequence[int]) -> None:
-        """Forks. The child keeps the directory's locks until its work is done."""
+    def __init__(self, lock: int) -> None:
+        """Forks. The child keeps the directory's lock until its work is done."""
         reading, self._writing = os.pipe()
         if os.fork() == 0:
             try:
-                _sweep(reading, locks)
+                _sweep(reading, lock)
             finally:
                 os._exit(0)
         os.close(reading)
@@ -178,11 +178,11 @@ def _members(session: int) -> Iterator[int]:
                     yield pid
 
 
-def _sweep(reading: int, locks: Sequence[int]) -> None:
+def _sweep(reading: int, lock: int) -> None:
     os.setsid()
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)
-    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {reading, *locks}:
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {reading, lock}:
         with contextlib.suppress(OSError):
             os.close(descriptor)
     sessions: list[bytes] = []

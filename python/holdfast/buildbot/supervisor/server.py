@@ -41,7 +41,7 @@ class Server:
     """Runs a site. ``path`` is the site's directory, as given to ``start``."""
 
     def __init__(self, occupancy: Occupancy, path: str) -> None:
-        self._site = Site(occupancy.locks, path, is_foreground=occupancy.is_foreground)
+        self._site = Site(occupancy.lock, path, is_foreground=occupancy.is_foreground)
         self._occupancy = occupancy
         self._callers: list[_Caller] = []
         self._signals, self._signalling = socket.socketpair()

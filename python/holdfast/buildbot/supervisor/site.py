@@ -33,7 +33,7 @@ from holdfast.buildbot.supervisor.twin import Twin
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure, Orders
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
 
 MASTERS_MAX = 3
 """A draining master, the active one, and its standby."""
@@ -58,14 +58,14 @@ class Site:
     """The masters, the node and the sockets.
 
     Args:
-        locks: those of the directory, which the children keep.
+        lock: the descriptor of the directory's lock, which the children keep.
         path: the directory as given to ``start``.
         is_foreground: whether the start had ``--nodaemon``.
     """
 
-    def __init__(self, locks: Sequence[int], path: str, *, is_foreground: bool) -> None:
-        self._sweeper = processes.Sweeper(locks)
-        self._shared = [*locks, *inherited()]
+    def __init__(self, lock: int, path: str, *, is_foreground: bool) -> None:
+        self._sweeper = processes.Sweeper(lock)
+        self._shared = [lock, *inherited()]
         self._path = path
         self._start_limit_s = START_MIN_S
         self._trying_s = 0.0
@@ -79,8 +79,8 @@ class Site:
         self.crash: tuple[int, str] | None = None
         """The generation of the last started master that ended unexpectedly, and how it ended."""
         self.crashes = Crashes()
-        lock = occupancy.lock_name()
-        self._orders = Orders(lock + secrets.token_hex(6), lock, is_foreground=is_foreground)
+        name = occupancy.lock_name()
+        self._orders = Orders(name + secrets.token_hex(6), name, is_foreground=is_foreground)
         """What all masters are told."""
         self._started = 0
         self._backoff = processes.Backoff()
@@ -92,7 +92,7 @@ class Site:
         self._awaited: list[int] = []
         """The generation of each restart whose caller still waits."""
         self.reconfigs = Reconfigs()
-        self.node = Node(locks)
+        self.node = Node(lock)
         self.sockets = Sockets()
         self.twins: list[Twin] = []
         self.generation = 0

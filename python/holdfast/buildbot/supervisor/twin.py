@@ -130,7 +130,7 @@ class Twin:
         self._log_stacks()
         # A short watchdog leaves no time for the stack after a minute.
         is_slow = detector.blocked_s >= min(SLOW_S, max(report.watchdog_s or SLOW_S, wire.REPORT_S))
-        if is_slow and not self._is_shown and report.pulse is not None:
+        if is_slow and not self._is_shown:
             is_locked = detector.silent_s > 2 * wire.REPORT_S
             processes.send(self.pid, wire.SHOW_THREADS if is_locked else wire.SHOW_REACTOR)
         self._is_shown = is_slow

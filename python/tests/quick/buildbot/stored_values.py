@@ -54,11 +54,8 @@ class Values:
         self._watchers[name].append(seen)
         return defer.Deferred(lambda _: self._watchers[name].remove(seen))
 
-    def follow_writes(self, names, seen):
-        return defer.DeferredList(
-            [self.follow_values(x, lambda key, value, _: seen(key, value)) for x in names],
-            consumeErrors=True,
-        ).addCallback(lambda results: results[0][1])
+    def follow_writes(self, name, seen):
+        return self.follow_values(name, lambda key, value, _: seen(key, value))
 
     async def _send(self):
         await task.deferLater(self.reactor, LATENCY_S)

@@ -77,9 +77,8 @@ class Takeovers:
 
     def taken_over(self, _key: Any, message: Any) -> None:
         """Exits if an heir in this database has ended this master's epoch."""
-        # Checked here, too, because WAMP names no sender. Release 0.3.0 names no heir.
-        heir = message.get("heir")
-        is_member = self._senders.has_legacy if heir is None else self._senders.is_beating(heir)
+        # Checked here, too, because WAMP names no sender.
+        is_member = self._senders.is_beating(message.get("heir"))
         if is_member and message.get("epoch") == self._membership.epoch:
             self._membership.exit()
 

@@ -3,14 +3,11 @@
 Each master writes its batches to one key of an object, and watches that object. The object is named
 after the database, and the key after the master and its epoch. A copy of the database leads to the
 same object, so :mod:`.senders` decides which keys count.
-
-Masters of release 0.3.0 watch another object, and trust every key. A master writes there only while
-one of them beats in its database, so that a staging copy cannot steer them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable, NamedTuple
+from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer, task
 
@@ -30,11 +27,6 @@ GATHER_S = 0.03
 """How long a message waits to be batched, in seconds. Limits a master's rate of cluster writes."""
 LAZY_S = 0.3
 """How long a message for browsers, such as a new log line, waits to be batched, in seconds."""
-
-
-class _Objects(NamedTuple):
-    current: int
-    legacy: int
 
 
 class Bus:
@@ -64,7 +56,7 @@ class Bus:
         self._deliver = deliver
         self._outbox = batches.Outbox()
         self._inboxes: dict[str, batches.Inbox] = {}
-        self._ids: _Objects | None = None
+        self._id: int | None = None
         self._sending: defer.Deferred[None] = defer.succeed(None)
         self._is_sending = False
         self._is_writing = False
@@ -115,25 +107,20 @@ class Bus:
     async def forget(self, masterid: str, kept: str | None = None) -> None:
         """Deletes the last batch of each run of a master except one, if the cluster answers."""
         try:
-            for object_id in await self._objects():
-                for sender in await self._cluster.list_keys(object_id):
-                    if _masterid(sender) == masterid and sender != kept:
-                        await self._cluster.remove_value(object_id, sender)
+            object_id = await self._object_id()
+            for sender in await self._cluster.list_keys(object_id):
+                if _masterid(sender) == masterid and sender != kept:
+                    await self._cluster.remove_value(object_id, sender)
         except HoldfastError as error:
             note(f"the last messages of master {masterid} stay in the cluster: {error}")
 
-    async def _objects(self) -> _Objects:
-        if self._ids is None:
-            self._ids = _Objects(
-                await self._cluster.find_object_id(f"{self._site}-epochs", CLASS_NAME),
-                await self._cluster.find_object_id(self._site, CLASS_NAME),
-            )
-        return self._ids
+    async def _object_id(self) -> int:
+        if self._id is None:
+            self._id = await self._cluster.find_object_id(f"{self._site}-epochs", CLASS_NAME)
+        return self._id
 
     async def _send_all(self) -> None:
         try:
-            while not self._senders.is_settled:
-                await task.deferLater(self._clock, GATHER_S)
             while self._outbox:
                 await self._gather()
                 taken_at, self._is_writing = self._clock.seconds(), self._outbox.is_urgent
@@ -155,9 +142,7 @@ class Bus:
     async def _write(self, value: bytes, until: float) -> None:
         while self._clock.seconds() < until:
             try:
-                objects = await self._objects()
-                target = objects.legacy if self._senders.has_legacy else objects.current
-                await self._cluster.replace_value(target, self._me, value, None)
+                await self._cluster.replace_value(await self._object_id(), self._me, value, None)
             except HoldfastError as error:
                 if not self._is_in_trouble:
                     note(f"messages do not reach the other masters, retrying: {error}")
@@ -170,14 +155,14 @@ class Bus:
     async def _listen(self) -> None:
         while True:
             try:
-                await self._cluster.follow_writes(await self._objects(), self._seen)
+                await self._cluster.follow_writes(await self._object_id(), self._seen)
             except HoldfastError as error:
                 # The lease code reports cluster outages. Sweeps make up for missed messages.
                 await self._pause(error)
 
     async def _pause(self, error: HoldfastError) -> None:
         # Another cluster may have replaced this one.
-        self._ids = None
+        self._id = None
         seconds = BRIEF_S if isinstance(error, Refused) else pause_after(error)
         await task.deferLater(self._clock, seconds)
 

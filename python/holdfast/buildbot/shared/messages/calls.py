@@ -11,8 +11,6 @@ from holdfast.masters import Masters
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from twisted.internet.defer import Deferred
 
     from holdfast.state import Object, StateItem
@@ -45,7 +43,7 @@ class SharedCluster(Cluster):
         return self._deferred(self._state.delete(object_id, key))
 
     async def follow_writes(
-        self, object_ids: Iterable[int], seen: Callable[[str, bytes | None], None]
+        self, object_id: int, seen: Callable[[str, bytes | None], None]
     ) -> None:
         """Calls ``seen`` with key and value of each write from now on; None for a deletion.
 
@@ -54,8 +52,7 @@ class SharedCluster(Cluster):
         Raises:
             HoldfastError: the cluster no longer has the missed writes, or refuses the watch.
         """
-        filters = [StateFilter(one) for one in object_ids]
-        watch = await self._deferred(Watch.open(self._context, filters, None))
+        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
         try:
             while True:
                 try:

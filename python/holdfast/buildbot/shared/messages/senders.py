@@ -4,7 +4,7 @@ A copy of a database has the site id, the master ids and the member rows of the 
 beats differ: a master rewrites its row in its own database alone. So a message counts once this
 master has seen its sender's row change, and is held until then.
 
-A sender is named ``MASTER/EPOCH``. A *legacy* sender, of release 0.3.0, is named ``MASTER``.
+A sender is named ``MASTER/EPOCH``.
 """
 
 from __future__ import annotations
@@ -20,14 +20,12 @@ if TYPE_CHECKING:
 PROOF_S = 10.0
 """How long a batch waits for a beat of its sender, in seconds: five of the slowest beats. A master
 that has left counts for as long, because its last messages follow the deletion of its row."""
-FIRST_BEAT_S = 5.0
-"""The time in which a starting master sees each live member beat, in seconds."""
 HELD_BYTES_MAX = 32 << 20
 """The size limit of held batches, as for unsent ones. The oldest are dropped."""
 
 
 def sender_name(masterid: int, epoch: str | None) -> str:
-    """Returns the name under which a master of this release sends."""
+    """Returns the name under which a master sends."""
     return f"{masterid}/{epoch}"
 
 
@@ -63,30 +61,13 @@ class Senders:
             self._first = set(members)
         for one in members:
             if one.epoch is not None and (one not in self._first or self._is_twin(one)):
-                name = sender_name(one.masterid, one.epoch) if one.sends_epoch else one.masterid
-                self._beating[str(name)] = (one, self._watched_s)
+                self._beating[sender_name(one.masterid, one.epoch)] = (one, self._watched_s)
         oldest = self._watched_s - PROOF_S
         self._beating = {name: seen for name, seen in self._beating.items() if seen[1] >= oldest}
 
     def is_beating(self, epoch: str | None) -> bool:
         """Whether an epoch has been seen to beat in this database."""
         return any(member.epoch == epoch for member, _ in self._beating.values())
-
-    @property
-    def has_legacy(self) -> bool:
-        """Whether a legacy sender beats in this database."""
-        return any(not member.sends_epoch for member, _ in self._beating.values())
-
-    @property
-    def is_settled(self) -> bool:
-        """Whether :attr:`has_legacy` is known.
-
-        It is unknown while a legacy row may still change.
-        """
-        if self._first is None:
-            return False
-        has_row = any(not member.sends_epoch for member in self._first)
-        return not has_row or self.has_legacy or self._watched_s > FIRST_BEAT_S
 
     def admit(self, sender: str, value: bytes, now: float) -> bool:
         """Returns whether a batch counts now. Otherwise holds it for :meth:`release`."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
+from holdfast import __version__
 from holdfast.buildbot import HoldfastOne
 from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.shared.database import dialects
@@ -31,6 +33,21 @@ def test_unfit_database_is_not_joined(site, monkeypatch):
     monkeypatch.setattr(dialects, "unfit", lambda *_, **__: "it has no row locks")
     master.reconfigure()
     assert (site.said("it has no row locks"), site.state("members")) == (1, {})
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_master_joins_beside_a_row_without_epochs_only_if_it_does_not_beat(site, is_running):
+    old = site.start(name="old")
+    membership = layout_of(old)._membership
+    membership._me = replace(membership._me, sends_epoch=False, release=None)
+    site.wait()
+    if not is_running:
+        site.running.remove(old)
+    site.start(is_stock=True).reconfigure()
+    site.wait(5)
+    releases = [row["release"] for name, row in site.state("members").items() if name.isdigit()]
+    assert releases == ([None] if is_running else [None, __version__])
+    assert site.said("the plugin of old is too old; stop all masters") == is_running
 
 
 def test_only_new_settings_make_a_new_link_to_the_cluster(site):

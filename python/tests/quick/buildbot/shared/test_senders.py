@@ -10,10 +10,9 @@ import pytest
 
 from holdfast.buildbot.shared.database.members import Member
 from holdfast.buildbot.shared.messages.batches import AGE_MAX_S
-from holdfast.buildbot.shared.messages.senders import FIRST_BEAT_S, HELD_BYTES_MAX, PROOF_S, Senders
+from holdfast.buildbot.shared.messages.senders import HELD_BYTES_MAX, PROOF_S, Senders
 
 ROW = Member("e", 1, "a", 10, 120, sends_epoch=True)
-LEGACY = replace(ROW, sends_epoch=False)
 
 
 def after(*reads):
@@ -42,15 +41,15 @@ def test_sender_with_a_copied_row_is_reported_once():
         assert senders.release(0) == ([], strangers)
 
 
-@pytest.mark.parametrize(("row", "name"), [(ROW, "1/e"), (LEGACY, "1")])
-def test_equal_id_is_not_enough(row, name):
-    senders = after([], [row])
-    assert [one for one in ("1", "1/e", "1/other", "2") if senders.admit(one, b"", 0)] == [name]
+def test_equal_id_is_not_enough():
+    senders = after([], [ROW])
+    assert [one for one in ("1", "1/e", "1/other", "2/e") if senders.admit(one, b"", 0)] == ["1/e"]
 
 
 def test_taking_over_a_copied_row_is_no_beat():
-    senders = after([LEGACY], [replace(LEGACY, epoch=None, heir="me")])
-    assert not senders.admit("1", b"", 0)
+    senders = after([ROW], [replace(ROW, epoch=None, heir="me")])
+    assert not any(senders.admit(one, b"", 0) for one in ("1/e", "1/None"))
+    assert not senders.is_beating(None)
 
 
 def test_master_that_has_left_counts_a_little_longer():
@@ -70,14 +69,3 @@ def test_held_batches_are_limited(size, age, count):
     senders.admit("1/e", bytes(size), 0)
     senders.sighted([ROW], 1)
     assert len(senders.release(age)[0]) == count
-
-
-def test_legacy_master_is_addressed_only_if_it_beats():
-    assert after([ROW]).is_settled
-    senders = after([LEGACY])
-    senders.sighted([LEGACY], FIRST_BEAT_S)
-    assert not senders.is_settled
-    senders.sighted([LEGACY], 1)
-    assert (senders.is_settled, senders.has_legacy) == (True, False)
-    senders.sighted([replace(LEGACY, beat=1)], 1)
-    assert senders.has_legacy

@@ -40,7 +40,7 @@ class Process:
         self.pid, self.python, self.env = pid, command[0], env
         self.channel = Channel(socket.socket(fileno=os.dup(int(command[3]))))
         self.loans = Channel(socket.socket(fileno=os.dup(int(command[4]))))
-        self.report = Report(pulse=0, has_machines=False)
+        self.report = Report(has_machines=False)
         self.signals = []
         self.code = self.returncode = None
         self.is_stopped = self.is_blocked = self.holds_pythons_lock = self.waits_for_disk = False
@@ -65,8 +65,7 @@ class Process:
 
     def run(self):
         if self.code is None and not (self.is_stopped or self.holds_pythons_lock):
-            if self.report.pulse is not None:
-                self.says(pulse=self.report.pulse + (not self.is_blocked))
+            self.says(pulse=self.report.pulse + (not self.is_blocked))
             self.channel.send(self.report)
 
 
@@ -114,7 +113,7 @@ class Machine:
         monkeypatch.setattr(memory, "PROC", self.proc)
         mount = "9 1 0:9 / proc/group rw - cgroup2 cgroup2 rw"
         put(self.proc / "self", {"cgroup": "0::/", "mountinfo": mount, "oom_score_adj": -5})
-        self.site = site.Site([], "/srv/master", is_foreground=False)
+        self.site = site.Site(0, "/srv/master", is_foreground=False)
 
     def close(self):
         for twin in self.site.twins:

@@ -1,4 +1,4 @@
-"""What the command asks of a supervisor of any release, and what it tells its user."""
+"""What the command asks of a supervisor, and what it tells its user."""
 
 # guarantee: drop-in-supervisor, deploys-report-their-outcome
 
@@ -17,7 +17,7 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast.buildbot.supervisor import command, directory, neighbours, status
-from holdfast.buildbot.supervisor.wire import FAILED_TO_START, Channel
+from holdfast.buildbot.supervisor.wire import Channel
 from tests.support.scale import HANG
 
 DONE = {"result": {"lines": ["Done."]}}
@@ -171,23 +171,12 @@ def test_restart_says_when_the_python_changes(run, peer):
     assert f"changes from /old/python to {sys.executable}." in run("restart")[1]
 
 
-@pytest.mark.parametrize(
-    ("restart", "code", "text"),
-    [(None, 1, "error[service-failed]"), ("queued", 0, "keeps its Python and variables")],
-)
-def test_restart_under_release_0_5_checks_the_services_of_a_new_master(
-    run, peer, restart, code, text
-):
-    peer.describes({"pid": 7}), peer.answers(DONE)
-    peer.describes({"pid": 7}, restart=restart, warnings=[f"'bot' {FAILED_TO_START}OSError"])
-    found, said = run("restart")
-    assert (found, text in said) == (code, True)
-
-
-def test_restart_under_release_0_5_compares_the_variables_of_its_process(run, peer, programs):
-    supervisor = {"pid": programs.supervisor("/srv/master").pid}
-    peer.describes(supervisor), peer.answers(DONE), peer.describes(supervisor)
-    assert "the masters keep their PYTHONPATH" in run("restart")[1]
+def test_restart_is_not_sent_to_a_supervisor_that_names_no_python(run, peer):
+    peer.describes({"pid": 7, "version": "0.5.0"}), peer.answers(DONE)
+    code, said = run("restart")
+    assert (code, said.partition(":")[0]) == (1, "error[old-supervisor]")
+    assert "it is of Holdfast 0.5.0" in said
+    assert peer.connect() is not None, "the second connection is unused"
 
 
 @pytest.mark.parametrize(

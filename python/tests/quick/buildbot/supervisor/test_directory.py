@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from pathlib import Path
@@ -27,7 +26,7 @@ def held():
     made.let_go()
 
 
-def test_deleted_folder_lets_no_second_site_in_and_comes_back_locked(held):
+def test_deleted_folder_lets_no_second_site_in_and_comes_back(held):
     shutil.rmtree(directory.HOME), directory.PID_FILE.unlink()
     with pytest.raises(Failure, match="already running"):
         occupancy.Occupancy(is_foreground=True)
@@ -36,10 +35,6 @@ def test_deleted_folder_lets_no_second_site_in_and_comes_back_locked(held):
     held.keep(occupancy.REPAIR_S)
     directory.connect().close()
     assert directory.named_pid() == os.getpid()
-    of_release_0_5 = os.open(directory.HOME, os.O_RDONLY)
-    with pytest.raises(BlockingIOError):
-        fcntl.flock(of_release_0_5, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    os.close(of_release_0_5)
 
 
 @pytest.mark.parametrize("beyond", [0, 1])

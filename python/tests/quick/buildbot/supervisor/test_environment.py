@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast.buildbot.supervisor import legacy
 from holdfast.buildbot.supervisor.environment import Environment
 
 RUNNING = Environment("/old/python", {"PATH": "/bin", "NOTIFY_SOCKET": "@"})
@@ -15,7 +14,7 @@ RUNNING = Environment("/old/python", {"PATH": "/bin", "NOTIFY_SOCKET": "@"})
 @pytest.mark.parametrize(
     ("request_", "warning"),
     [
-        ({}, "this command is of Holdfast 0.5.0"),
+        ({}, None),
         ({"variables": {}}, None),
         ({"variables": {"MAINPID": "7", "PATH": "/bin"}}, None),
         ({"variables": {"MAINPID": "7", "PATH": "/new"}}, "the unit's PATH, which differs"),
@@ -26,10 +25,3 @@ def test_caller_is_warned_only_of_a_difference(request_, warning):
     wanted, warnings = RUNNING.asked(request_, 7)
     assert (wanted.python, wanted.variables["NOTIFY_SOCKET"]) == ("/old/python", "@")
     assert [warning in one for one in warnings] == ([True] if warning else [])
-
-
-def test_variables_that_release_0_5_would_keep_are_named():
-    variables = {"MAINPID": "7", "PATH": "/new", "LC_CTYPE": "C.UTF-8"}
-    request = {"is_urgent": False, "replaces_variables": False, "variables": variables}
-    (warning,) = legacy.check(request, RUNNING, 7)
-    assert warning.startswith("the masters keep their PATH; this needs one full stop")

@@ -181,20 +181,12 @@ def test_limit_of_a_start_doubles_beside_an_active_master_and_never_applies_to_i
     assert first.signals == []
 
 
-@pytest.mark.parametrize(("pulse", "signals"), [(0, [SHOW_THREADS]), (None, [])])
-def test_stack_is_asked_for_before_a_short_watchdog_but_not_of_release_0_5(machine, pulse, signals):
+def test_stack_is_asked_for_before_a_short_watchdog(machine):
     active, _ = machine.pair()
-    active.says(watchdog_s=10, pulse=pulse).holds_pythons_lock = True
+    active.says(watchdog_s=10).holds_pythons_lock = True
     active.channel.send(active.report)
     machine.wait(11)
-    assert active.signals == signals
-
-
-def test_master_of_release_0_5_lives_by_its_reports_alone(machine):
-    active, _ = machine.pair()
-    active.says(watchdog_s=10, pulse=None)
-    machine.wait(20)
-    assert active.signals == []
+    assert active.signals == [SHOW_THREADS]
 
 
 def test_stack_of_a_master_is_logged_once(machine):

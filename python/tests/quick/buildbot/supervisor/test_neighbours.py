@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import os
-import sys
 
 import pytest
 
@@ -28,7 +27,7 @@ def test_path_keeps_the_links_of_the_shell_if_pwd_is_valid(tmp_path, monkeypatch
 )
 def test_supervisor_is_found_by_its_directory_or_its_path(programs, path, cwd, is_displaced):
     pid = programs.supervisor(path, cwd).pid
-    assert neighbours.supervisor("/srv/master") == (pid, sys.executable, is_displaced)
+    assert neighbours.supervisor("/srv/master") == (pid, is_displaced)
 
 
 @pytest.mark.parametrize(

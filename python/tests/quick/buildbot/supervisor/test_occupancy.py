@@ -8,6 +8,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -40,13 +41,13 @@ def test_scripts_may_flock_the_directory_and_a_second_site_is_refused():
     occupy().let_go()
 
 
-def test_releases_that_flock_the_home_exclude_this_one_and_are_excluded():
-    first = occupy()
-    with pytest.raises(BlockingIOError), flock(directory.HOME):
-        pass
-    first.let_go()
-    with flock(directory.HOME), pytest.raises(Failure, match="already running"):
-        occupy()
+def test_supervisor_that_answers_keeps_its_site_even_without_the_lock():
+    directory.make_home()
+    with socket.create_server(str(directory.CONTROL), family=socket.AF_UNIX):
+        with pytest.raises(Failure, match="already running"):
+            occupy()
+        directory.connect().close()
+    occupy().let_go()
 
 
 def test_socket_is_private_in_a_mount_of_another_user(monkeypatch):

@@ -65,7 +65,7 @@ def test_sessions_of_the_living_masters_end_with_the_supervisor(programs):
     earlier, living = (programs.start(["sh", "-c", WAIT], start_new_session=True) for _ in "ab")
 
     def supervise():
-        sweeper = processes.Sweeper([])
+        sweeper = processes.Sweeper(0)
         sweeper.watch([earlier.pid, living.pid])
         sweeper.watch([living.pid])
 

@@ -10,9 +10,8 @@ from signal import SIGKILL, SIGTERM, SIGUSR1
 
 import pytest
 
-from holdfast.buildbot.supervisor import legacy, site, status
-from holdfast.buildbot.supervisor.environment import Environment
-from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure
+from holdfast.buildbot.supervisor import site, status
+from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING
 
 from .machine import NEW
 
@@ -262,23 +261,6 @@ def test_hung_reconfiguration_of_an_old_master_holds_no_later_one_back(machine):
     machine.ask("reconfig")
     machine.wait()
     assert machine.orders(heir).reconfig == 1
-
-
-@pytest.mark.parametrize(
-    ("request_", "cause"),
-    [
-        ({"is_urgent": True}, "--now"),
-        ({"replaces_variables": True}, "--replace-env"),
-        ({"python": "/new/python"}, "not /new/python"),
-        ({"variables": {"MAINPID": "7", "PYTHONPATH": "/new"}}, "PYTHONPATH"),
-    ],
-)
-def test_what_release_0_5_would_ignore_fails_beforehand(request_, cause):
-    running = Environment("/old/python", {"A": "1", "NOTIFY_SOCKET": "@"})
-    usual = {"is_urgent": False, "replaces_variables": False, "python": "/old/python"}
-    assert legacy.check({**usual, "variables": {"A": "1", "MAINPID": "7"}}, running, 7) == []
-    with pytest.raises(Failure, match=f"{cause}.*full stop"):
-        legacy.check({**usual, **request_}, running, 7)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -6,16 +6,10 @@ from __future__ import annotations
 
 import contextlib
 
-import pytest
-
 from .farm import CANCELLED, SUCCESS
 from .test_messages import force
 
 STRANGER = "which has no heartbeat in this database"
-LISTEN = """
-master.got = []
-await master.mq.startConsuming(lambda _, got: master.got.append(got), ("ping",))
-"""
 
 
 @contextlib.contextmanager
@@ -57,21 +51,3 @@ def test_neither_site_acts_on_the_messages_of_the_other(new_farm):
             farm.wait(lambda: None not in farm.results("r"), "the parent ends")
             assert farm.results("r") == [CANCELLED] * 2
             assert not engine.errors() + copy.errors()
-
-
-@pytest.mark.full
-def test_release_0_3_0_hears_its_own_site_only(new_farm):
-    with new_farm(old={}, new={}, unused={}) as farm:
-        old, new, _ = farm.hosts
-        old.start_released()
-        farm.start(new)
-        with staging_of(farm, new_farm, new) as staging:
-            [copy] = staging.hosts
-            for host in (copy, old, new):
-                host.ask(LISTEN)
-            for host in (copy, old, new):
-                host.ask(f"master.mq.produce(('ping',), {host.name!r})")
-            copy.wait_log(f"'{old.id}', {STRANGER}")
-            new.wait_log(STRANGER)
-            heard = [host.ask("return sorted(master.got)") for host in (copy, old, new)]
-            assert heard == [["s"], ["new", "old"], ["new", "old"]]

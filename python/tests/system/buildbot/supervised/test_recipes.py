@@ -249,25 +249,3 @@ def test_supervisor_of_a_release(new_rig, release):
         rig.run("stop"), rig.run("start")
         rig.use_release(release)
         assert "already running" in rig.run("start", code=9)
-
-
-@pytest.mark.full
-def test_supervisor_of_release_0_5(new_rig):
-    def deploy(code):
-        (rig.directory / "own.py").write_text(code)
-        return "Restarted" in rig.run("restart", code=int(code == BROKEN))
-
-    with new_rig(config=CONFIG) as rig:
-        (rig.directory / "own.py").write_text(FIRST)
-        released = rig.use_release("0.5.0")
-        rig.run("start")
-        shutil.rmtree(released)
-        assert "one full stop" in rig.run("restart", "--now", code=1)
-        deploy_twice_in_a_build(rig, "under the supervisor of 0.5.0", deploy)
-        assert (
-            len(rig.query("SELECT 1 FROM object_state WHERE value_json LIKE '%needs_beats%'")) == 2
-        )
-        (rig.directory / ".holdfast").rename(rig.path / "deleted")
-        assert "cannot be reached" in rig.run("restart", code=9)
-        assert "Stopped" in rig.run("stop")
-        rig.wait_gone()
