@@ -5,7 +5,7 @@ Importing the package and creating a client connect to nothing; the first call d
 
 from __future__ import annotations
 
-from holdfast import _old_name, _pickled_names  # noqa: F401
+from holdfast import _pickled_names  # noqa: F401
 from holdfast.client import Client
 from holdfast.errors import (
     AccessDenied,
@@ -68,5 +68,3 @@ __all__ = [
     "StandbyStatus",
     "Unavailable",
 ]
-
-_old_name.warn_if_installed()

@@ -59,7 +59,7 @@ class LockFilter:
 
     name: str | None = None
     lease_id: int | None = None
-    """Only the grants to this lease. Nodes of older releases report all changes of the lock."""
+    """Only the grants to this lease."""
 
 
 WatchFilter = Union[

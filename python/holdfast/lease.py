@@ -30,7 +30,7 @@ from concurrent.futures import CancelledError
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
-from holdfast._engine import arguments, boottime, loop, task
+from holdfast._engine import arguments, boottime, task
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._engine.task import wait
@@ -270,10 +270,6 @@ class LeaseHolder(Holding[int]):
             LimitReached: the queue is full, or the lease waits in too many queues.
         """
         return await self.guard(self.claims.hold(changesource_id))
-
-    def leave_queue(self, changesource_id: int) -> None:
-        """Gives up a place or a grant that no call has or awaits, in the background."""
-        loop.here().call_soon(lambda: self.claims.leave(changesource_id))
 
     def forgo(self, granted: Fence | HeldClaim) -> None:
         """Undoes a claim that did not reach its caller, in the background."""

@@ -28,7 +28,6 @@ from holdfast.errors import (
     LockTaken,
     NotApplied,
     OutcomeUnknown,
-    Refused,
     Unavailable,
 )
 from holdfast.lease import LeaseHolder
@@ -80,7 +79,7 @@ class LockHolder:
     weight: int | None = None
     """Its units, all of them if it is exclusive; None if the lock has no capacity."""
     requester: Requester | None = None
-    """None if the holder or a node runs an older release."""
+    """None if the holder did not say who it is."""
     since_unix_ms: int | None = None
     """When it got the lock, by the leader's wall clock; None if unknown. For display only."""
 
@@ -246,7 +245,7 @@ class Locks:
             NotApplied: no node answered in time.
             OutcomeUnknown: the same, after a request was sent. A late grant is given back.
             Refused: as ``OTHER_SLOTS`` while the lock is in use with other slots or another
-                capacity; as ``UPGRADE_PENDING`` if a node's release does not support capacities.
+                capacity.
             LimitReached: the queue is full.
             LeaseLost: the client was closed meanwhile.
             ValueError: the options contradict each other.
@@ -417,11 +416,7 @@ async def _ask(
     acquire = request.acquire(
         context.namespace, lease.lease.id, first_lease_id=earlier, only_free=only_free
     )
-    try:
-        asked = await context.write(calls.ACQUIRE, acquire)
-    except Refused as refused:
-        request.check_release(refused)
-        raise
+    asked = await context.write(calls.ACQUIRE, acquire)
     outcome = asked.WhichOneof("outcome")
     if outcome is None:
         raise malformed("Acquire", Header.of(asked.header))
@@ -435,7 +430,7 @@ async def _await_grant(lease: LeaseHolder, request: Request, earlier: int) -> lo
     own = lease.lease.id
 
     async def grant_in(event: Event) -> locks_pb2.LockGranted | None:
-        # Nodes of older releases also report the grants to others.
+        # The filter should let no other grant through, but taking one would break the lock.
         if not isinstance(event, LockChanged) or event.lease_id != own or event.token is None:
             return None
         return locks_pb2.LockGranted(token=event.token, slot=event.slot)
@@ -452,7 +447,6 @@ def _lock(lock: locks_pb2.Lock) -> Lock:
         LockHolder(one.slot, one.token, one.lease_id, one.lease_remaining_ms / 1000, *_who(one))
         for one in lock.holders
     )
-    # Nodes of older releases name only the leases.
     waiters = tuple(LockWaiter(one.lease_id, *_who(one)) for one in lock.waiters)
     return Lock(
         lock.name,
@@ -461,7 +455,7 @@ def _lock(lock: locks_pb2.Lock) -> Lock:
         tuple(holders),
         tuple(lock.waiting_lease_ids),
         lock.capacity or None,
-        waiters or tuple(map(LockWaiter, lock.waiting_lease_ids)),
+        waiters,
     )
 
 

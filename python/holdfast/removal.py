@@ -18,8 +18,7 @@ class Removal:
     All calls work in a full cluster. A removed id is never issued again, and a watch on it raises
     ``NotFound``. The name is free, and gets a new id when it is next used.
 
-    Calls are applied at most once, and raise ``NotApplied`` or ``OutcomeUnknown``. While a node
-    runs a release up to 0.4.0, they raise ``Refused``.
+    Calls are applied at most once, and raise ``NotApplied`` or ``OutcomeUnknown``.
     """
 
     def __init__(self, context: Context) -> None:

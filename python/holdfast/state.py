@@ -399,9 +399,7 @@ class State:
 
         Raises:
             Refused: as ``NOT_A_NUMBER`` if the value is not a 64-bit integer, and as
-                ``NUMBER_TOO_LARGE`` if the sum would overflow. While any node's release lacks this
-                call, that node refuses it as ``UNIMPLEMENTED`` and the others as
-                ``UPGRADE_PENDING``.
+                ``NUMBER_TOO_LARGE`` if the sum would overflow.
             NotFound: the object does not exist.
             BadRequest: ``number`` has more than 64 bits.
             StaleFence: the claim in the fence has ended.
@@ -422,7 +420,6 @@ class State:
             BadRequest: the value would be longer than 1 MiB.
             NotFound: the object does not exist.
             StaleFence: the claim in the fence has ended.
-            Refused: while a node runs an older release, as for :meth:`add`.
         """
         _check_size(value)
         return (await self._edit(object_id, name, fence, append=value)).length

@@ -336,7 +336,7 @@ class Watch:
         header = Header.of(stream.first.header)
         runtime.pool.observe(endpoint, header, has_answered=False)
         if runtime.is_astray(cluster):
-            # Nodes of 0.1.0 or earlier do not check which cluster a call is for.
+            # The node should have refused the watch. Its changes must not pass for ours.
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:

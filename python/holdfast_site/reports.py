@@ -16,7 +16,10 @@ from .settings import REPORT_PORT
 
 @dataclass(frozen=True)
 class Report:
-    """What a machine says of itself. Times are Unix seconds. 0.5.0 lacks the optional fields."""
+    """What a machine says of itself. Times are Unix seconds.
+
+    A new field needs a default, because machines are upgraded one by one.
+    """
 
     settings: str
     """A digest."""

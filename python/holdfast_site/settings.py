@@ -94,7 +94,7 @@ def parse(text: str, file: str) -> Settings:
 def _with_appended(sections: dict[str, dict[str, str]]) -> Settings:
     """A line that is appended to the shipped file lands in ``[inner_ports]``.
 
-    0.5.0 took any number there. An error now would also end the site's daily backups.
+    Files that were saved under 0.5.0 have such lines, and an error would end their daily backups.
     """
     inner, site = sections.get("inner_ports", {}), sections.get("site", {})
     known = ["address", *_DEFAULTS]

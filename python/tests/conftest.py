@@ -50,7 +50,6 @@ LONGEST_FIRST = [
     "quick/base/test_aio",
     "system/base/test_twisted",
     "system/guides/test_guides",
-    "system/wheel/test_old_name",
     "system/buildbot/extensions/test_upstream",
     "system/buildbot/comparison/test_pair",
     "system/buildbot/checkpoints/test_faults",

@@ -421,7 +421,7 @@ class _Progress(Generic[R]):
         except ForeignClusterError as error:
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)
         if self._is_astray:
-            # Nodes of 0.1.0 or earlier do not check which cluster a call is for.
+            # The node should have refused the call. Its answer must not pass for that of ours.
             message = f"belongs to cluster {header.cluster_id}, which the call was not for"
             return Answer(Fate.UNKNOWN, message, answer.FOREIGN)
         flight.endpoint.mark_good()

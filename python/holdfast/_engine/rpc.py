@@ -48,7 +48,6 @@ class Status(Exception):
         message: human-readable text.
         details: encoded ``google.rpc.Status``; set only if the status came from a node.
         is_sent: False if the call certainly never reached a node's code.
-        is_local: whether the client created the status because the connection failed.
         bug: the exception in the client that broke the connection.
     """
 
@@ -59,7 +58,6 @@ class Status(Exception):
         details: bytes | None = None,
         *,
         is_sent: bool = True,
-        is_local: bool = False,
         bug: Exception | None = None,
     ) -> None:
         super().__init__(message)
@@ -67,7 +65,6 @@ class Status(Exception):
         self.message = message
         self.details = details
         self.is_sent = is_sent
-        self.is_local = is_local
         self.bug = bug
 
 
@@ -170,7 +167,7 @@ class Incoming:
         """The status that the call ended with; None if that is OK."""
         if fault is not None:
             is_sent = not fault.is_unprocessed
-            return Status(UNAVAILABLE, fault.message, is_sent=is_sent, is_local=True, bug=fault.bug)
+            return Status(UNAVAILABLE, fault.message, is_sent=is_sent, bug=fault.bug)
         if "grpc-status" not in self._trailers:
             what = f"HTTP status {self._http_status}" if self._http_status else "nothing"
             return Status(UNKNOWN, f"the call ended with {what} and without a gRPC status")
@@ -194,7 +191,7 @@ def unary(connection: Connection, headers: list[HeaderTuple], request: bytes) ->
     call = _Unary()
     stream = connection.open(headers, call, enveloped(request))
     if stream is None:
-        task.fail(call.response, Status(UNAVAILABLE, _CLOSED, is_sent=False, is_local=True))
+        task.fail(call.response, Status(UNAVAILABLE, _CLOSED, is_sent=False))
         return call.response
     call.response.add_done_callback(lambda done: stream.cancel() if done.cancelled() else None)
     return call.response
@@ -331,6 +328,6 @@ def stream(connection: Connection, headers: list[HeaderTuple], request: bytes | 
     messages = Messages()
     opened = connection.open(headers, messages, None if request is None else enveloped(request))
     if opened is None:
-        raise Status(UNAVAILABLE, _CLOSED, is_sent=False, is_local=True)
+        raise Status(UNAVAILABLE, _CLOSED, is_sent=False)
     messages.stream = opened
     return messages

@@ -221,8 +221,7 @@ class Claims:
         )
         got = await context.read(calls.GET_CHANGE_SOURCE, request)
         users = [got.changesource.claimant.lease_id, *got.line.lease_ids]
-        # Nodes of older releases do not report the queue.
-        if got.HasField("line") and lease not in users:
+        if lease not in users:
             for one in group & self.ledger.queued.keys():
                 if self.ledger.queued[one] <= got.header.revision:
                     del self.ledger.queued[one]

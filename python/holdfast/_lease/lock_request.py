@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Union
 
 from holdfast._engine import arguments, boottime
 from holdfast._wire import locks_pb2
-from holdfast.errors import Refused
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -111,7 +110,7 @@ class Request:
             ),
         )
         if self._has_units:
-            # A node that does not know capacities refuses 0 slots, and so grants nothing wrong.
+            # `locks.proto` asks for no slots beside a capacity.
             request.slots = 0
             request.capacity = UNLIMITED if self.capacity is None else self.capacity
             weight = 1 if self.weight is None else self.weight
@@ -122,13 +121,6 @@ class Request:
             request.slots = len(self.slots)
             request.slot_names.extend(self.slots)
         return request
-
-    def check_release(self, refused: Refused) -> None:
-        """Raises ``UPGRADE_PENDING`` if this refusal comes from a node without capacities."""
-        is_about_slots = refused.fields.get("field") == "slots"
-        if self._has_units and refused.reason == "OUT_OF_BOUNDS" and is_about_slots:
-            message = "shared and weighted locks need a newer release on all nodes; upgrade them"
-            raise Refused("UPGRADE_PENDING", message, None, refused.header) from None
 
     @property
     def _has_units(self) -> bool:

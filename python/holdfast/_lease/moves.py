@@ -1,8 +1,7 @@
 """The owner's part in a planned move of a change source. On the loop's thread only.
 
 One call, ``AnswerMoves``, both confirms a claim and returns the deadline of a move. The owner
-repeats it whenever its watch has an event or fails, so it misses nothing. While nodes of 0.8.0 or
-earlier refuse the call, it is repeated once in each ttl, so that it takes effect after an upgrade.
+repeats it whenever its watch has an event or fails, so it misses nothing.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from holdfast._engine.life import pause
 from holdfast._lease.queue import progress_for
 from holdfast._wire import calls, moves_pb2, watch_pb2
 from holdfast.changesources import Fence
-from holdfast.errors import HoldfastError, Refused, StaleFence
+from holdfast.errors import HoldfastError, StaleFence
 from holdfast.watch import Watch
 
 if TYPE_CHECKING:
@@ -37,16 +36,16 @@ class MoveListener:
     def __init__(self, claim: HeldClaim, moved: Callable[[float], None]) -> None:
         self._claim = claim
         self._moved = moved
-        # The revision of the last answer; None while the cluster has no planned moves.
-        self._revision: int | None = None
+        # The revision of the last answer.
+        self._revision = 0
         self.is_moving = False
 
     async def confirm(self) -> None:
         """Makes moves wait for this owner, and asks whether one has begun."""
         began = boottime.now()
         answer = await _answer(self._claim.lease, self._claim.fence, has_killed=False)
-        self._revision = None if answer is None else answer.header.revision
-        if answer is not None and answer.HasField("release_within_ms"):
+        self._revision = answer.header.revision
+        if answer.HasField("release_within_ms"):
             self.is_moving = True
             self._moved(began + answer.release_within_ms / 1000)
 
@@ -67,16 +66,12 @@ class MoveListener:
         await _answer(self._claim.lease, self._claim.fence, has_killed=True)
 
     async def _news(self) -> None:
-        ttl = self._claim.lease.lease.ttl
-        if self._revision is None:
-            await task.sleep(ttl)
-            return
         try:
             with contextlib.closing(_MoveWatch(self._claim, self._revision)) as watch:
                 await task.unless(watch.changed, watch.arrived)
         except HoldfastError as error:
             log.debug("%s cannot watch its moves: %s", self._claim.subject, error)
-            await task.sleep(pause(ttl))
+            await task.sleep(pause(self._claim.lease.lease.ttl))
 
 
 class _MoveWatch(Watch):
@@ -96,8 +91,7 @@ class _MoveWatch(Watch):
 
 async def _answer(
     lease: LeaseHolder, fence: Fence, *, has_killed: bool
-) -> moves_pb2.AnswerMovesResponse | None:
-    """None if the cluster has no planned moves yet."""
+) -> moves_pb2.AnswerMovesResponse:
     request = moves_pb2.AnswerMovesRequest(
         namespace=lease.context.namespace,
         changesource_id=fence.changesource_id,
@@ -107,9 +101,4 @@ async def _answer(
     )
     # The session of the leases, so that the answer never queues behind the work's writes.
     context = lease.renewer.at_most(lease.life.remaining())
-    try:
-        return await lease.guard(context.write(calls.ANSWER_MOVES, request))
-    except Refused as error:
-        if error.reason not in ("UPGRADE_PENDING", "UNIMPLEMENTED"):
-            raise
-        return None
+    return await lease.guard(context.write(calls.ANSWER_MOVES, request))

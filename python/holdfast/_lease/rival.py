@@ -93,8 +93,7 @@ class Rival:
         )
         got = await self._context.read(calls.GET_CHANGE_SOURCE, request)
         users = [got.changesource.claimant.lease_id, *got.line.lease_ids]
-        # Nodes of older releases do not report the queue.
-        return self._held.lease_id in users or not got.HasField("line")
+        return self._held.lease_id in users
 
     async def _news(self, seconds: float | None) -> None:
         """Waits until the master may have changed, but no longer than ``seconds``."""

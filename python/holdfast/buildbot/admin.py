@@ -74,7 +74,7 @@ def _open(conn: sa.Connection) -> Bookkeeping:
             "no master has run on it with database='shared'",
             "give what c['db']['db_url'] says",
         )
-    # Masters of 0.3.0 create no object for skipped changes. No row has the object 0.
+    # A database of 0.3.0 has no object for skipped changes. No row has the object 0.
     names = ("wants", "members", "ledgers", "marks", "skipped")
     return Bookkeeping(db, *(Rows(db, ids.get(name, 0)) for name in names))
 

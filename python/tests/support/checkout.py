@@ -24,11 +24,10 @@ class NoProgram(Exception):
 @functools.cache
 def binary() -> str:
     """The server and command line program: the one that is named, or else that of this source."""
-    for variable in ("HOLDFAST_BINARY", "HOLDFAST_BIN"):
-        if named := os.environ.get(variable):
-            if not (ROOT / named).is_file():
-                raise NoProgram(f"{variable} names {ROOT / named}, which is not a file")
-            return str(ROOT / named)
+    if named := os.environ.get("HOLDFAST_BINARY"):
+        if not (ROOT / named).is_file():
+            raise NoProgram(f"HOLDFAST_BINARY names {ROOT / named}, which is not a file")
+        return str(ROOT / named)
     build = ["cargo", "build", "--package", "holdfast-cli", "--no-default-features"]
     try:
         subprocess.run([*build, "--target-dir", str(TARGET)], cwd=ROOT, check=True)

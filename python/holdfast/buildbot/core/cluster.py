@@ -235,7 +235,7 @@ class Cluster:
         return self._deferred(held.release()).addTimeout(BRIEF_S, steady(self.reactor))
 
     async def queue_of(self, source_id: int) -> list[int]:
-        """Returns the leases that wait for a change source. Nodes of older releases name none."""
+        """Returns the leases that wait for a change source."""
         request = changesources_pb2.GetChangeSourceRequest(
             namespace=self._context.namespace, changesource_id=source_id, with_line=True
         )

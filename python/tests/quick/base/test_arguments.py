@@ -113,7 +113,7 @@ def test_used_clients_and_stores_are_pickled_without_the_token(secured, namespac
             assert lock.is_live
 
 
-# As in release 0.2.0. SQLite refuses any other thread.
+# SQLite refuses any other thread.
 def test_generator_runs_on_the_thread_of_the_caller(client):
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         rows = (ObjectRow(*row) for row in database.execute("SELECT 7, 'name', 'Test'"))

@@ -9,7 +9,7 @@ import holdfast
 
 PACKAGE = Path(holdfast.__file__).parent
 LAYERS = [
-    "_call _old_name _pasted _wire errors",
+    "_call _pasted _wire errors",
     "_engine",
     "_allowed _events changesources cluster exclusive follow instance masters removal state "
     "transfer watch",

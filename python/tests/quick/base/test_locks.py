@@ -193,23 +193,6 @@ def test_weights_add_up_to_the_capacity_at_most(client):
             hold(**beyond)
 
 
-# guarantee: lock-capacity
-def test_node_that_knows_no_capacities_grants_nothing(client, monkeypatch):
-    acquire = Request.acquire
-
-    def as_an_older_node_reads_it(*arguments, **options):
-        request = acquire(*arguments, **options)
-        request.ClearField("capacity")
-        request.ClearField("weight")
-        return request
-
-    monkeypatch.setattr(Request, "acquire", as_an_older_node_reads_it)
-    with pytest.raises(Refused, match="need a newer release") as refused:
-        client.locks.hold("db", shared=True)
-    assert refused.value.reason == "UPGRADE_PENDING"
-    client.locks.hold("db", exclusive=True).release()
-
-
 @pytest.mark.parametrize(
     ("options", "error", "words"),
     [

@@ -14,7 +14,7 @@ from tests.quick.persistence.classes import Job
 
 
 class InMemory:
-    """Saves and loads, as a backend written for 0.5.0 does: without ``missing``."""
+    """Saves and loads, without the optional ``missing``."""
 
     name = identity = "memory"
 

@@ -193,7 +193,6 @@ async def test_block_is_entered_once_and_reports_a_loss(client):
         assert await lock.lost() == Loss.CLOSED
 
 
-# As in release 0.2.0.
 @with_client
 async def test_list_may_be_reused_once_the_call_has_returned(client):
     batch, is_cleared = [ObjectRow(7, "name", "Test")], threading.Event()

@@ -148,7 +148,7 @@ def _add_build(
     row = {**build["row"], "id": buildid}
     if row["complete_at"] is None:
         row.update(complete_at=int(time.time()), results=RETRY)
-    # Release 0.7.0 does not write the key. A build that has come back may have the remark already.
+    # A checkpoint of 0.7.0 lacks the key. A build that has come back may have the remark already.
     if build.get("has_logs"):
         remark = f" (logs on {writer})"
         row["state_string"] = row["state_string"].removesuffix(remark) + remark
