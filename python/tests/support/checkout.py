@@ -15,6 +15,8 @@ RELEASES: dict[str, str] = dict(
     if not line.startswith("#")
 )
 """The commit of each released version, oldest first."""
+PREVIOUS = list(RELEASES)[-1]
+"""The only release that this one must run beside."""
 
 
 class NoProgram(Exception):

@@ -162,9 +162,6 @@ class Cluster:
         """Ends all processes."""
         self._end(signal.SIGKILL, self.processes)
 
-    def _program(self) -> str:
-        return binary()
-
     def _first_verb(self, node: int) -> list[str]:
         return ["serve", "--form"] if node == 0 else ["serve", "--join", self.direct[0]]
 
@@ -173,7 +170,7 @@ class Cluster:
 
     def _spawn(self, node: int, verb: list[str]) -> None:
         command = [
-            *(self._program(), *verb, "--data-dir", str(self.data_dir(node))),
+            *(binary(), *verb, "--data-dir", str(self.data_dir(node))),
             *("--client-addr", self.direct[node], "--advertise-client", self._advertised(node)),
             *("--peer-addr", f"127.0.0.1:{self._ports[3 * node + 1]}"),
         ]

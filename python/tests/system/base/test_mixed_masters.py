@@ -13,7 +13,7 @@ from collections import defaultdict
 
 import pytest
 
-from tests.support.checkout import TARGET, binary
+from tests.support.checkout import binary
 from tests.support.cluster import QUICK_ELECTIONS, run_cluster
 from tests.support.hidden import HiddenCluster
 from tests.support.proxy import Flow
@@ -24,15 +24,6 @@ from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters, http_ex
 TTL, STEP = scale((10.0, 1.5), (5.0, 0.3))
 
 pytestmark = pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
-
-
-class OldCluster(HiddenCluster):
-    """Its nodes know no planned moves."""
-
-    def _program(self) -> str:
-        program = TARGET / "releases/0.8.0/holdfast"
-        assert program.exists(), f"{program} is missing; run scripts/dev/old-binaries --build"
-        return str(program)
 
 
 class Events:
@@ -124,11 +115,10 @@ def hand_overs(lines):
     [
         pytest.param(HiddenCluster, scale(10, 1), id="plain"),
         pytest.param(SecuredCluster, 1, id="secured", marks=pytest.mark.full),
-        pytest.param(OldCluster, 1, id="0.8.0", marks=pytest.mark.full),
     ],
 )
 def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, request):
-    names = [name for name in KINDS if name != "http" or kind is not OldCluster]
+    names = list(KINDS)
     with run_cluster(3, QUICK_ELECTIONS, kind) as cluster:  # noqa: SIM117 - for Python 3.9
         with MixedMasters(cluster, tmp_path, TTL, STEP) as masters:
             events = Events(masters)
@@ -148,21 +138,18 @@ def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, reque
                     events.move_to(names[place % len(names)])
                     fault(masters.newest())
             # The first round has no fault for the HTTP master.
-            for fault in {HiddenCluster: [events.cut_off], SecuredCluster: faults}.get(kind, []):
+            for fault in faults if kind is SecuredCluster else [events.cut_off]:
                 events.move_to("http")
                 fault(masters.newest())
             masters.wait_until_settled()
             counted = masters.client.state.object(SOURCE, "Poller").get("steps")
-            if "http" in names:
-                assert masters.client.state.object(SOURCE, "cli").get("last") == "http"
+            assert masters.client.state.object(SOURCE, "cli").get("last") == "http"
             lines = masters.lines()
 
     counting = [line for line in lines if line.name not in ("shell", "http")]
     assert 0 < counted <= sum(line.word == "begin" for line in counting)
     for last, gap in hand_overs(lines):
-        if last.token in events.moved and kind is OldCluster:
-            events.delays["a forced move, ahead of the old turn's end by"].append(-gap)
-        elif last.token in events.moved | events.terminated:
+        if last.token in events.moved | events.terminated:
             assert (last.word, gap > 0) == ("end", True), (last, gap)
             events.delays["the last step of a planned stop"].append(gap)
         else:

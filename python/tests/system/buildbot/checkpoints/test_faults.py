@@ -10,6 +10,7 @@ import time
 import pytest
 
 from tests.support.buildbot.cut import CUT
+from tests.support.checkout import PREVIOUS
 from tests.support.cluster import QUICK_ELECTIONS, run_cluster
 from tests.support.scale import bound, report, scale
 
@@ -162,11 +163,10 @@ def test_fault_strikes_work_of_every_kind(rig, fault):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"])
-def test_work_passes_to_and_from_a_master_of_an_earlier_release(rig, release):
+def test_work_passes_to_and_from_a_master_of_the_previous_release(rig):
     new, old = rig.pair()
     old.stop()
-    old.start_released(release).wait_role("standby")
+    old.start_released(PREVIOUS).wait_role("standby")
     for active, standby in ((new, old), (old, new)):
         work = Work(rig, active, standby)
         active.kill()

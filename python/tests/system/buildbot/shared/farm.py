@@ -117,7 +117,7 @@ class Host(Master):
         self.wait_log("seconds)")
         assert "configuration update complete" in self.log()[self._log_from :], self.log()[-3000:]
 
-    def start_released(self, version="0.3.0"):
+    def start_released(self, version):
         """Starts the master once with the plug-in of a release."""
         with released(self, version):
             self.farm.start(self)

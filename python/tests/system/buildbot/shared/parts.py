@@ -155,7 +155,7 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
     if options.get("pushes_to"):
         c["services"].append(reporters.HttpStatusPush(options["pushes_to"]))
     if options.get("resuming"):
-        # Masters with the plug-in of 0.3.0 use this file too, and cannot import that module.
+        # Imported late, because masters with the plug-in of a release use this file too.
         from tests.system.buildbot.shared import resuming
 
         resuming.add(c, site, ports[0], **options["resuming"])

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from tests.support.checkout import RELEASES
+from tests.support.checkout import PREVIOUS
 from tests.support.cluster import LATE_ELECTIONS, run_cluster
 from tests.support.scale import HANG, report, scale
 
@@ -27,15 +27,14 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", [one for one in RELEASES if one not in ("0.1.0", "0.2.0")])
-def test_upgrade_from_a_release_loses_and_doubles_nothing(new_farm, release):
+def test_upgrade_from_the_previous_release_loses_and_doubles_nothing(new_farm):
     with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, a={}, b={}) as farm:
         for host in farm.hosts:
-            host.start_released(release)
+            host.start_released(PREVIOUS)
         count = restart_all(farm, cluster, 1, hooks_after_each=30)
         assert not any(host.is_released() for host in farm.hosts)
         report(
-            f"upgrade of two masters from {release}",
+            f"upgrade of two masters from {PREVIOUS}",
             f"{count} hooks, each scheduled once and built",
         )
 

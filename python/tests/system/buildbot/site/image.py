@@ -68,9 +68,7 @@ def prepared(suite, version=None):
 
 
 def _package(source, program, directory):
-    # Releases up to 0.7.0 have the script in scripts/, later ones in scripts/dev/.
-    (script,) = source.glob("scripts/**/package-deb")
-    _run(script, program, directory)
+    _run(source / "scripts/dev/package-deb", program, directory)
     wheel = ("build", "--target=wheel", "--directory", directory)
     _run_base("hatchling", *wheel, cwd=source / "python")
 

@@ -8,17 +8,11 @@ import subprocess
 from tests.support.checkout import RELEASES, ROOT
 
 PAGE = "docs/buildbot/three-machines.md"
-RELEASED_PAGE = "docs/guides/buildbot-site.md"
-"""The path of the page in releases up to 0.7.0."""
-BY_HAND = "0.4.0"
-"""The release whose page had no holdfast-site. Its commands must keep working."""
-FIRST_PROGRAM = "0.5.0"
-"""The first release with holdfast-site."""
 
 
 def blocks(heading, version=None):
     """Returns the place and the commands of each block under a heading, today or in a release."""
-    show = ["git", "-C", ROOT, "show", f"{RELEASES.get(version)}:{RELEASED_PAGE}"]
+    show = ["git", "-C", ROOT, "show", f"{RELEASES.get(version)}:{PAGE}"]
     text = subprocess.check_output(show, text=True) if version else (ROOT / PAGE).read_text()
     return blocks_in(text, heading)
 

@@ -118,16 +118,6 @@ class Rig:
             machine.run(commands)
             self.typed += commands.splitlines()
 
-    def install_by_hand(self):
-        """The first step of 0.4.0's page, with today's files."""
-        files = "cp /root/deploy/site/* /root/deploy/haproxy.cfg /root/release/* ."
-        again = (
-            "for one in /opt/*/bin/pip; do $one install --force-reinstall --no-deps ./*.whl; done"
-        )
-        for machine in self.machines:
-            machine.run(f"{files}; {again}")
-        self.type(*page.blocks("1. Install", page.BY_HAND)[1])
-
     def start_stock_master(self, *, is_grown=False):
         """Starts a master with its workers, and gives it a history of one build.
 

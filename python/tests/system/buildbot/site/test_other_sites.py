@@ -4,17 +4,14 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.checkout import RELEASES, ROOT
 from tests.support.scale import report
 
 from . import page
-from .machines import wait
-from .rig import ADDRESS, OLD_POSTGRESQL, SUCCESS, running
+from .rig import OLD_POSTGRESQL, SUCCESS, running
 
 pytestmark = pytest.mark.full
 
@@ -47,53 +44,6 @@ def move_and_fail_over(rig):
     rig.primary()
     rig.active()
     rig.build("after")
-
-
-def test_up_adopts_a_site_that_was_set_up_by_hand(tmp_path):
-    with running(tmp_path) as rig:
-        set_up_by_hand(rig)
-        adopt(rig)
-    report("site set-up, adopting a site of 0.4.0", "no build is cut before --cut-builds")
-
-
-def released(path):
-    show = ["git", "-C", ROOT, "show", f"{RELEASES[page.BY_HAND]}:docs/deploy/{path}"]
-    return subprocess.check_output(show, text=True)
-
-
-def set_up_by_hand(rig):
-    rig.install_by_hand()
-    for name in ["haproxy.cfg", *(f"site/{one}" for one in released("site").split()[2:])]:
-        text = released(name)
-        for machine in rig.machines:
-            machine.run(f"rm -f site.conf; cat >{Path(name).name}", text)
-    rig.start_stock_master()
-    steps = ("2. The cluster", "3. The database", "4. The proxy and the address", "5. The workers")
-    rig.follow(*steps, version=page.BY_HAND)
-    rig.stop_stock_master()
-    rig.follow("6. The history", "7. The masters", version=page.BY_HAND)
-    rig.point_name_at(ADDRESS)
-    rig.wait_until_whole()
-
-
-def adopt(rig):
-    """The commands of the changelog. The active master is last, as it waits for its builds."""
-    active = rig.active()
-    commands = "cp /usr/share/holdfast/site.conf .; holdfast-site up --dry-run; holdfast-site up"
-    with rig.long_build("adopted"):
-        for machine in rig.machines:
-            if machine is not active:
-                machine.run(commands)
-                rig.wait_until_whole()
-        active.run(f"({commands}; touch /root/done) >/root/up.log 2>&1 &")
-        wait(lambda: rig.active() is not active, "the master drains")
-    wait(lambda: active.attempt("test -e /root/done").returncode == 0, "up has ended")
-    assert rig.results("adopted", "long") == [SUCCESS]
-    for machine in rig.machines:
-        machine.run("holdfast-site up --cut-builds")
-    rig.wait_for_yes()
-    rig.build("after")
-    assert rig.sql("SHOW max_slot_wal_keep_size") == [("4GB",)]
 
 
 def test_new_site_on_two_machines_with_its_own_database_and_no_address(tmp_path):

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import json
 import time
+from pathlib import Path
 
 import pytest
 
@@ -22,8 +23,8 @@ HOLDFAST = "HOLDFAST_CREDENTIAL=secrets/admin.credential holdfast"
 
 @pytest.fixture(scope="module")
 def _rig(machines):
-    machines.install_by_hand()
-    machines.follow("2. The cluster", "3. The database", version=page.BY_HAND)
+    for block in page.blocks_in(Path(__file__).with_name("by_hand.md").read_text(), "Set it up"):
+        machines.type(*block)
     machines.sql("CREATE TABLE marks (n serial)")
     return machines
 

@@ -1,4 +1,4 @@
-"""A site that 0.5.0 set up, after one ``up`` on each machine. The tests share it."""
+"""A site of the previous release, after one ``up`` on each machine. The tests share it."""
 
 # guarantee: site-survives-a-machine, deploys-report-their-outcome
 
@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.checkout import PREVIOUS
 from tests.support.scale import report
 
 from . import page
@@ -36,29 +37,28 @@ LARGE_WRITE = "CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_seri
 
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("machines"), version=page.FIRST_PROGRAM) as rig:
+    with running(tmp_path_factory.mktemp("machines"), version=PREVIOUS) as rig:
         set_up_with_the_release(rig)
         upgrade(rig)
         yield rig
 
 
 def set_up_with_the_release(rig):
-    version = page.FIRST_PROGRAM
     rig.start_stock_master()
-    rig.machines[0].run(f"cp /root/{version}/holdfast* .")
-    rig.follow("1. The settings", "2. The secrets", "3. The workers", version=version)
+    rig.machines[0].run(f"cp /root/{PREVIOUS}/holdfast* .")
+    rig.follow("1. The settings", "2. The secrets", "3. The workers", version=PREVIOUS)
     rig.stop_stock_master()
     rig.old.run("""cd /srv/master; echo "TITLE = 'code-0'" >own.py; cat >>master.cfg""", OWN_LINES)
-    rig.type(*page.blocks("4. The history", version)[0])
+    rig.type(*page.blocks("4. The history", PREVIOUS)[0])
     rig.point_name_at(ADDRESS)
-    rig.follow("5. The other machines", version=version)
+    rig.follow("5. The other machines", version=PREVIOUS)
     start_records(rig)
 
 
 def upgrade(rig):
     """On all machines together, so that the masters must wait for each other."""
     commands = "rm holdfast*; cp /root/release/* .; dpkg --install ./*.deb; holdfast-site up"
-    with ThreadPoolExecutor() as threads, without_a_loss(rig, "upgrade from 0.5.0"):
+    with ThreadPoolExecutor() as threads, without_a_loss(rig, f"upgrade from {PREVIOUS}"):
         active = rig.active()
         runs = [threads.submit(one.run, commands) for one in rig.machines]
         for machine, run in zip(rig.machines, runs):

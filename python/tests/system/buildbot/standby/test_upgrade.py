@@ -1,4 +1,4 @@
-"""A pair with the plug-in of release 0.4.0 is upgraded by drains, under hooks."""
+"""A pair with the plug-in of the previous release is upgraded by drains, under hooks."""
 
 # guarantee: lossless-clean-stop
 
@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.checkout import PREVIOUS
 from tests.support.scale import HANG, report
 from tests.system.buildbot.shared.farm import SUCCESS
 
@@ -26,7 +27,7 @@ def test_upgrade_of_a_pair_retries_no_build_and_loses_no_hook(new_rig):
 
     with new_rig() as rig, ThreadPoolExecutor() as threads:
         for host in rig.hosts:
-            host.start_released("0.4.0")
+            host.start_released(PREVIOUS)
         rig.open()
         sending = threads.submit(send)
         try:
@@ -46,4 +47,4 @@ def test_upgrade_of_a_pair_retries_no_build_and_loses_no_hook(new_rig):
         rig.check()
         assert sorted(rig.scheduled("quick")) == sorted(accepted)
         assert all(rig.results(one) == [SUCCESS] for one in accepted)
-        report("upgrade of two masters with a standby from 0.4.0", f"{len(accepted)} hooks")
+        report(f"upgrade of two masters with a standby from {PREVIOUS}", f"{len(accepted)} hooks")

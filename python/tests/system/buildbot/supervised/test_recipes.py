@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.checkout import ROOT
+from tests.support.checkout import PREVIOUS, ROOT
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, report
 
@@ -230,8 +230,7 @@ def test_makefile(new_rig):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.9.0", "0.10.0", "0.11.0"])
-def test_supervisor_of_a_release(new_rig, release):
+def test_supervisor_of_the_previous_release(new_rig):
     def deploy(code):
         (rig.directory / "own.py").write_text(code)
         said = rig.run("restart", code=int(code == BROKEN))
@@ -241,11 +240,11 @@ def test_supervisor_of_a_release(new_rig, release):
 
     with new_rig(config=CONFIG) as rig:
         (rig.directory / "own.py").write_text(FIRST)
-        released = rig.use_release(release)
+        released = rig.use_release(PREVIOUS)
         rig.run("start")
         shutil.rmtree(released)
         assert "already running" in rig.run("start", code=9)
-        deploy_twice_in_a_build(rig, f"under the supervisor of {release}", deploy)
+        deploy_twice_in_a_build(rig, f"under the supervisor of {PREVIOUS}", deploy)
         rig.run("stop"), rig.run("start")
-        rig.use_release(release)
+        rig.use_release(PREVIOUS)
         assert "already running" in rig.run("start", code=9)
