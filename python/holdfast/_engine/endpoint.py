@@ -259,18 +259,19 @@ class Endpoint:
         raise error
 
 
-def split(address: str) -> tuple[str, int]:
-    """Host and port of an address.
+def split(address: str, default_port: int | None = None) -> tuple[str, int]:
+    """Host and port of an address. An IPv6 address is written in brackets, and returned without.
 
     Raises:
-        ValueError: it is not of the form ``host:port``.
+        ValueError: it is not of the form ``host:port``, or ``host`` if there is a default port.
     """
-    host, colon, port = address.rpartition(":")
+    has_port = default_port is None or ":" in address.rpartition("]")[2]
+    host, _, port = (address if has_port else f"{address}:{default_port}").rpartition(":")
     is_bracketed = host.startswith("[") and host.endswith("]")
     if is_bracketed:
         host = host[1:-1]
-    is_sound = bool(colon and host) and (is_bracketed or ":" not in host)
-    if not is_sound or not port.isdigit() or not 0 < int(port) < 65_536 or "/" in host:
+    is_host = host and not any(c in host for c in ("@/ []" if is_bracketed else "@/ []:"))
+    if not (is_host and port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
         raise ValueError(f"{address!r} is not of the form host:port")
     return host, int(port)
 

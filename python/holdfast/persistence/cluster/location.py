@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass
 
 from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, namespace_of, path_of
+from holdfast._engine.endpoint import split
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -102,16 +103,11 @@ def _hosts(uri: Uri, text: str) -> list[str]:
 
 def _with_port(uri: Uri, host: str) -> str:
     """Adds the default port to a host without one."""
-    # An IPv6 address contains colons and is enclosed in brackets.
-    behind = host.rfind("]") + 1
-    name, colon, digits = host[behind:].partition(":")
-    name = host[:behind] + name
-    is_number = digits.isascii() and digits.isdigit() and len(digits) <= 5
-    port = _PORT if not colon else int(digits) if is_number else 0
-    is_bracketed = behind == 0 or (name.startswith("[") and behind == len(name))
-    if not name or any(c in name for c in "@/ ") or not is_bracketed or not 0 < port < 65_536:
-        raise uri.bad(f"{host!r} is not of the form HOST or HOST:PORT")
-    return f"{name}:{port}"
+    try:
+        name, port = split(host, _PORT)
+    except ValueError:
+        raise uri.bad(f"{host!r} is not of the form HOST or HOST:PORT") from None
+    return f"[{name}]:{port}" if host.startswith("[") else f"{name}:{port}"
 
 
 def _seconds(uri: Uri, text: str) -> float:
