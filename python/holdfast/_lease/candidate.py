@@ -4,6 +4,7 @@ Invariants:
 - Each turn has a new lease, with a new random instance, so no late request for an earlier lease
   can end it.
 - Only the candidate's own leases are closed. That of another process has to end by itself.
+- No lease is opened while the name owns other change sources without one. It would free them.
 - A lease that is granted while the candidate leaves is closed too. It would block the name.
 - Any thread may read the status and the outage.
 """
@@ -170,6 +171,7 @@ class Candidate:
         self._is_new = False
         source = await ChangeSources(context).find_id(given.source)
         context = given.context.here()
+        await _refuse_other_claims(context, given.master, source)
         while (lease := await self._open_or_wait(context, source)) is None:
             self._doubt()
         await _moves.announce(lease, source)
@@ -235,3 +237,20 @@ class Candidate:
             log.warning("master %s waits for the cluster: %s", self._settings.master, error)
         if error.reason is None:
             self._known, self._outage = (StandbyStatus.CONNECTING, math.inf), error
+
+
+async def _refuse_other_claims(context: Context, master: str, source: int) -> None:
+    """Raises if a master owns a change source without a lease, apart from ``source``'s group."""
+    masters = Masters(context)
+    found = await masters.get(await masters.find_id(master))
+    if found is None or found.lease_id is not None or found.claims == 0:
+        return
+    owned = await ChangeSources(context).list_changesources(master_id=found.id)
+    group = next((one.group for one in owned if one.id == source), None)
+    others = (one for one in owned if one.id != source and (group is None or one.group != group))
+    if names := [one.name for one in others if one.claimant and one.claimant.lease_id is None]:
+        message = (
+            f"master {master} owns {', '.join(names)} without a lease, and a new lease would end"
+            " that; release it, or use another name"
+        )
+        raise Refused("LEASE_HELD", message)

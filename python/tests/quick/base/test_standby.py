@@ -16,10 +16,19 @@ import pytest
 from twisted.internet import defer
 
 import holdfast.twisted
-from holdfast import AccessDenied, BadRequest, Client, LeaseHeld, NotApplied, StaleFence, aio
+from holdfast import (
+    AccessDenied,
+    BadRequest,
+    Client,
+    LeaseHeld,
+    NotApplied,
+    Refused,
+    StaleFence,
+    aio,
+)
 from holdfast._lease import standby as _standby
 from holdfast.instance import Instance
-from tests.support.claims import Source
+from tests.support.claims import Source, token_of
 from tests.support.cluster import wait_until
 from tests.support.flavours import Asyncio, Twisted, got, in_flavours, until
 from tests.support.fork import in_child
@@ -418,6 +427,21 @@ def test_a_name_that_another_process_renews_is_an_error(client):
         other._core.renew_every(0.1)
         with pytest.raises(LeaseHeld, match="give this one another name"):
             client.standby("s", "m").run(pytest.fail)
+
+
+def test_a_name_keeps_the_other_sources_that_it_owns_without_a_lease(client, source):
+    sources, master = client.changesources, client.masters.find_id("m")
+    a, b, partner = map(sources.find_id, ("a", "b", "partner"))
+    for one in (source.id, partner):
+        sources.set_group(one, "group")
+    tokens = [sources.set_master(one, master) for one in (a, b, source.id)]
+    with pytest.raises(Refused, match="master m owns a, b without a lease") as refused:
+        client.standby("s", "m").run(lambda _: "worked")
+    assert refused.value.reason == "LEASE_HELD"
+    assert [token_of(client, one) for one in (a, b, source.id)] == tokens
+    for one in (a, b):
+        sources.set_master(one, None)
+    assert client.standby("s", "m", ttl=NEVER).run(lambda _: "worked") == "worked"
 
 
 def test_what_would_fail_again_is_not_waited_out(client, cluster, tmp_path):
