@@ -9,10 +9,10 @@ from __future__ import annotations
 import sys
 
 from holdfast._facade.json_object import NamedObject
-from holdfast._lease.candidate import Settings
 from holdfast._lease.lock_request import Request
 from holdfast._lease.named_lock import NamedLock
-from holdfast._lease.standby import Standby
+from holdfast._standby.candidate import Settings
+from holdfast._standby.standby import Standby
 
 _MODULES = {
     NamedLock: "holdfast._named_lock",
@@ -23,5 +23,8 @@ _MODULES = {
 }
 
 for _class, _module in _MODULES.items():
-    sys.modules[_module] = sys.modules[_class.__module__]
+    # Each name becomes an alias, except `_standby`, which is a package.
+    setattr(
+        sys.modules.setdefault(_module, sys.modules[_class.__module__]), _class.__name__, _class
+    )
     _class.__module__ = _module

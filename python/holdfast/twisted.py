@@ -48,11 +48,11 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
-from holdfast._lease import background
 from holdfast._lease import named_lock as _named_lock
-from holdfast._lease import standby as _standby
-from holdfast._lease import turn as _turn
-from holdfast._lease.candidate import Settings
+from holdfast._standby import background
+from holdfast._standby import standby as _standby
+from holdfast._standby import turn as _turn
+from holdfast._standby.candidate import Settings
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine

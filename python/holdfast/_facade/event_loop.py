@@ -15,7 +15,7 @@ from holdfast._engine import clock, task
 if TYPE_CHECKING:
     import asyncio
 
-    from holdfast._lease.standby import Run
+    from holdfast._standby.standby import Run
 
 _POLL_MIN = 0.1
 """Shortest time between two looks, in seconds: a fifth of the shortest ttl."""

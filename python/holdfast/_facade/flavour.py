@@ -22,8 +22,8 @@ from holdfast._engine.engine import Engine
 from holdfast._engine.environment import chosen_namespace, endpoints_of
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
-from holdfast._lease import turn as _turn
-from holdfast._lease.background import Background
+from holdfast._standby import turn as _turn
+from holdfast._standby.background import Background
 from holdfast.errors import LeaseLost
 from holdfast.lease import Loss
 

@@ -13,7 +13,8 @@ LAYERS = [
     "_engine",
     "_allowed _events changesources cluster exclusive follow instance masters removal state "
     "transfer watch",
-    "_lease held_claim lease locks standby",
+    "_lease held_claim lease locks",
+    "_standby standby",
     "_facade",
     "__init__ _pickled_names aio client twisted",
     "persistence stm",

@@ -26,7 +26,7 @@ from holdfast import (
     StaleFence,
     aio,
 )
-from holdfast._lease import standby as _standby
+from holdfast._standby import standby as _standby
 from holdfast.instance import Instance
 from tests.support.claims import Source, token_of
 from tests.support.cluster import wait_until

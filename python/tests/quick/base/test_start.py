@@ -18,8 +18,8 @@ import pytest
 
 from holdfast import LimitReached, StaleFence, StandbyStatus, aio
 from holdfast._engine import loop, task, waiting
-from holdfast._lease import background, gate, rival
-from holdfast._lease import standby as _standby
+from holdfast._standby import background, gate, rival
+from holdfast._standby import standby as _standby
 from holdfast.instance import Instance
 from holdfast.lease import LeaseHolder
 from holdfast.watch import Watch

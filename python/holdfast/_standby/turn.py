@@ -23,7 +23,7 @@ from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
-from holdfast._lease.moves import MoveListener
+from holdfast._standby.moves import MoveListener
 from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown
 from holdfast.state import State
 

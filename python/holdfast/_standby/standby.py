@@ -21,14 +21,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
 from holdfast._engine import arguments, loop, task
-from holdfast._lease.candidate import ANSWER_MAX, Candidate, Settings
+from holdfast._standby.candidate import ANSWER_MAX, Candidate, Settings
 from holdfast.errors import HoldfastError, LeaseLost, StaleFence
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from concurrent.futures import Future
 
-    from holdfast._lease.turn import Turn
+    from holdfast._standby.turn import Turn
 
 log = logging.getLogger("holdfast")
 

@@ -22,8 +22,8 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import boottime, task
-from holdfast._lease import uwsgi
-from holdfast._lease.standby import Run
+from holdfast._standby import uwsgi
+from holdfast._standby.standby import Run
 from holdfast.errors import HoldfastError
 from holdfast.standby import StandbyStatus
 
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
     from concurrent.futures import Future
 
-    from holdfast._lease.candidate import Settings
-    from holdfast._lease.standby import Standby
-    from holdfast._lease.turn import Turn
+    from holdfast._standby.candidate import Settings
+    from holdfast._standby.standby import Standby
+    from holdfast._standby.turn import Turn
 
 log = logging.getLogger("holdfast")
 

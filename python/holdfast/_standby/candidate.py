@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Callable
 
 from holdfast._engine import arguments, boottime, task
 from holdfast._engine.life import Loss
-from holdfast._lease import gate as _gate
-from holdfast._lease import moves as _moves
-from holdfast._lease.rival import Rival
-from holdfast._lease.turn import Turn, notice_of
+from holdfast._standby import gate as _gate
+from holdfast._standby import moves as _moves
+from holdfast._standby.rival import Rival
+from holdfast._standby.turn import Turn, notice_of
 from holdfast.changesources import ChangeSources
 from holdfast.errors import HoldfastError, LeaseHeld, Refused
 from holdfast.instance import Instance
