@@ -457,7 +457,7 @@ class NamedLock(NamedLockFacade):
         """
         seconds = self._core.patience(blocking, timeout)
         try:
-            await _or_undone(self._core.acquire(seconds), _named_lock.Turn.give_up)
+            await _or_undone(self._core.acquire(seconds), _named_lock.Acquisition.give_up)
         except LockTaken:
             return False
         return True
@@ -471,7 +471,7 @@ class NamedLock(NamedLockFacade):
             RuntimeError: it is not acquired.
             LeaseLost: it was lost, and the program has not seen that. It can be acquired again.
         """
-        return _UnderWay(self._core.release(self._core.turn))
+        return _UnderWay(self._core.release(self._core.acquisition))
 
     def locked(self) -> bool:
         """Whether this object is acquired and not released, even if it is lost. Asks no node."""
@@ -482,11 +482,13 @@ class NamedLock(NamedLockFacade):
         return await _lost(self._lease)
 
     async def __aenter__(self) -> NamedLock:
-        await _or_undone(self._core.acquire(self._core.request.wait), _named_lock.Turn.give_up)
+        await _or_undone(
+            self._core.acquire(self._core.request.wait), _named_lock.Acquisition.give_up
+        )
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await _UnderWay(self._core.release(self._core.turn, is_failing=kind is not None))
+        await _UnderWay(self._core.release(self._core.acquisition, is_failing=kind is not None))
 
 
 class Locks(Facade[locks.Locks]):

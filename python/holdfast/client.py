@@ -429,7 +429,9 @@ class NamedLock(NamedLockFacade):
         """
         seconds = self._core.patience(blocking, timeout)
         try:
-            waiting.run(self._core.acquire(seconds, blocks_thread=True), _named_lock.Turn.give_up)
+            waiting.run(
+                self._core.acquire(seconds, blocks_thread=True), _named_lock.Acquisition.give_up
+            )
             return True
         except LockTaken:
             return False
@@ -454,18 +456,18 @@ class NamedLock(NamedLockFacade):
     def __enter__(self) -> NamedLock:
         waiting.run(
             self._core.acquire(self._core.request.wait, blocks_thread=True),
-            _named_lock.Turn.give_up,
+            _named_lock.Acquisition.give_up,
         )
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        turn = self._core.turn
+        acquisition = self._core.acquisition
         try:
-            waiting.finish(self._core.release(turn, is_failing=kind is not None))
+            waiting.finish(self._core.release(acquisition, is_failing=kind is not None))
         except BaseException:
-            # A signal handler may have raised before the turn was ended.
-            if turn is not None:
-                turn.give_up()
+            # A signal handler may have raised before the acquisition was ended.
+            if acquisition is not None:
+                acquisition.give_up()
             raise
 
 

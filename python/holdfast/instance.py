@@ -130,14 +130,14 @@ def from_file_on(path: str, machine: str) -> Instance:
         if not lock.take():
             lock.release()
             return Instance(secrets.token_bytes(SECRET_BYTES), Origin.UNLOCKED)
-        place = _Place.of(lock.descriptor, machine)
+        identity = _FileIdentity.of(lock.descriptor, machine)
         # The previous holder of the lock may have replaced this file.
-        if not place.is_at(path):
+        if not identity.is_at(path):
             lock.release()
             continue
         found = _read(lock.descriptor)
         if isinstance(found, tuple):
-            if found[0] == place:
+            if found[0] == identity:
                 return Instance(found[1], Origin.KEPT, lock)
             origin = Origin.COPIED
         else:
@@ -191,15 +191,15 @@ fork.in_child(_leave_locks_to_parent)
 
 
 @dataclass(frozen=True)
-class _Place:
-    """The location of a file, which differs for every copy of it."""
+class _FileIdentity:
+    """Tells a file from every copy of it."""
 
     machine: str
     device: int
     inode: int
 
     @classmethod
-    def of(cls, descriptor: int, machine: str) -> _Place:
+    def of(cls, descriptor: int, machine: str) -> _FileIdentity:
         status = os.fstat(descriptor)
         return cls(machine, status.st_dev, status.st_ino)
 
@@ -211,32 +211,32 @@ class _Place:
         return (status.st_dev, status.st_ino) == (self.device, self.inode)
 
 
-def _read(descriptor: int) -> tuple[_Place, bytes] | Origin:
+def _read(descriptor: int) -> tuple[_FileIdentity, bytes] | Origin:
     content = os.pread(descriptor, _FILE_BYTES_MAX, 0)
     if not content:
         return Origin.CREATED
     return parse(content) or Origin.DAMAGED
 
 
-def _format(place: _Place, secret: bytes) -> bytes:
+def _format(identity: _FileIdentity, secret: bytes) -> bytes:
     body = (
-        f"{_MAGIC}\nmachine {place.machine}\ndevice {place.device}\ninode {place.inode}\n"
+        f"{_MAGIC}\nmachine {identity.machine}\ndevice {identity.device}\ninode {identity.inode}\n"
         f"secret {secret.hex()}\n"
     ).encode()
     return body + f"crc32 {zlib.crc32(body):08x}\n".encode()
 
 
-def parse(content: bytes) -> tuple[_Place, bytes] | None:
+def parse(content: bytes) -> tuple[_FileIdentity, bytes] | None:
     """Parses a secret file. Returns None unless it has exactly the expected format."""
     try:
         magic, machine, device, inode, secret, *_ = content.decode().split("\n")
         fields = dict(line.split(" ", 1) for line in (machine, device, inode, secret))
-        place = _Place(fields["machine"], int(fields["device"]), int(fields["inode"]))
+        identity = _FileIdentity(fields["machine"], int(fields["device"]), int(fields["inode"]))
         found = bytes.fromhex(fields["secret"])
     except (KeyError, ValueError):
         return None
     is_sound = magic == _MAGIC and len(found) == SECRET_BYTES
-    return (place, found) if is_sound and _format(place, found) == content else None
+    return (identity, found) if is_sound and _format(identity, found) == content else None
 
 
 def _replace(path: str, machine: str, secret: bytes) -> _Lock:
@@ -246,7 +246,7 @@ def _replace(path: str, machine: str, secret: bytes) -> _Lock:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         lock = _Lock(os.open(aside, flags, 0o600))
         fcntl.flock(lock.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        content = _format(_Place.of(lock.descriptor, machine), secret)
+        content = _format(_FileIdentity.of(lock.descriptor, machine), secret)
         if os.write(lock.descriptor, content) != len(content):
             raise OSError(f"write {aside}: incomplete")
         os.fsync(lock.descriptor)

@@ -172,7 +172,7 @@ class LeaseHolder(Holding[int]):
         """As :meth:`open`, for the lease that ``ask`` opens, in at most ``within`` seconds."""
         own = replace(context, engine=context.engine.for_leases)
         deadline = context.at_most(within).deadline()
-        doubt: OutcomeUnknown | None = None
+        unanswered: OutcomeUnknown | None = None
         while True:
             try:
                 holder = await cls._try_to_open(context, own, deadline, ask, ttl, grace)
@@ -188,9 +188,9 @@ class LeaseHolder(Holding[int]):
             except HoldfastError as failure:
                 error = failure
             if isinstance(error, OutcomeUnknown):
-                doubt = error
+                unanswered = error
             if deadline.has_passed():
-                raise doubt or error
+                raise unanswered or error
             await task.sleep(min(deadline.remaining(), pause(ttl)))
 
     @classmethod
@@ -219,7 +219,8 @@ class LeaseHolder(Holding[int]):
     @property
     def is_live(self) -> bool:
         """Whether the lease is still held. Only reads the clock and never waits."""
-        if self.life.loss() is None and self.renewer.engine.runtime.is_astray(self.renewer.cluster):
+        renewer = self.renewer
+        if self.life.loss() is None and renewer.engine.runtime.is_other_cluster(renewer.cluster):
             self.life.end(Loss.ENDED)
         return self.life.loss() is None
 

@@ -428,7 +428,7 @@ class NamedLock(NamedLockFacade):
             HoldfastError: as ``Locks.hold``, such as ``NotApplied`` if no node answered.
         """
         acquiring = self._core.acquire(self._core.request.wait)
-        return _or_undone(acquiring, _named_lock.Turn.give_up).addCallback(lambda _: self)
+        return _or_undone(acquiring, _named_lock.Acquisition.give_up).addCallback(lambda _: self)
 
     def release(self) -> Deferred[None]:
         """Frees the lock. The Deferred may be ignored; it fires with the cluster's answer.
@@ -439,7 +439,7 @@ class NamedLock(NamedLockFacade):
             RuntimeError: it is not acquired.
             LeaseLost: it was lost, and the program has not seen that. It can be acquired again.
         """
-        return deferred_of(self._core.release(self._core.turn))
+        return deferred_of(self._core.release(self._core.acquisition))
 
     def run(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Deferred[Any]:
         """Calls a function under the lock, and fires with its result; it may return a Deferred."""
@@ -463,7 +463,7 @@ class NamedLock(NamedLockFacade):
         return await self.acquire()
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await deferred_of(self._core.release(self._core.turn, is_failing=kind is not None))
+        await deferred_of(self._core.release(self._core.acquisition, is_failing=kind is not None))
 
 
 class Locks(Facade[locks.Locks]):

@@ -253,7 +253,7 @@ class Watch:
             for nth, endpoint in enumerate(endpoints):
                 if self._is_closed:
                     raise CancelledError
-                if pool.is_astray(self._context.cluster):
+                if pool.is_other_cluster(self._context.cluster):
                     raise _replaced(f"cluster {self._context.cluster}", pool.cluster)
                 # Silent nodes must leave time to report a refusal.
                 shares = 1 if refused is None else len(endpoints) - nth + 1
@@ -335,7 +335,7 @@ class Watch:
         await stream.begin()
         header = Header.of(stream.first.header)
         runtime.pool.observe(endpoint, header, has_answered=False)
-        if runtime.is_astray(cluster):
+        if runtime.is_other_cluster(cluster):
             # The node should have refused the watch. Its changes must not pass for ours.
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")

@@ -380,12 +380,13 @@ class _Progress(Generic[R]):
     @property
     def may_send(self) -> bool:
         """Whether to send more. After a refusal, attempts in flight must finish first."""
-        return not self._is_astray and (self._refused is None or self._undecided == self._lost)
+        is_clear = self._refused is None or self._undecided == self._lost
+        return is_clear and not self._is_for_other_cluster
 
     @property
-    def _is_astray(self) -> bool:
+    def _is_for_other_cluster(self) -> bool:
         """Whether the client uses a different cluster than the call is bound to."""
-        return self._pool.is_astray(self._plan.cluster)
+        return self._pool.is_other_cluster(self._plan.cluster)
 
     def take_in(self, flight: _Flight[R]) -> R | None:
         """Records the outcome of one attempt. Returns the response if it settles the call."""
@@ -408,7 +409,7 @@ class _Progress(Generic[R]):
                 return None
         else:
             said = self._pool.hear(flight.endpoint, flight.answer)
-            if self._is_astray:
+            if self._is_for_other_cluster:
                 said = said.in_foreign_cluster(said.message)
         self._take_answer(flight, said)
         self.note(flight.endpoint.address, said.reason, said.message)
@@ -420,7 +421,7 @@ class _Progress(Generic[R]):
             self._pool.observe(flight.endpoint, header, has_answered=True)
         except ForeignClusterError as error:
             return Answer(Fate.UNKNOWN, str(error), answer.FOREIGN)
-        if self._is_astray:
+        if self._is_for_other_cluster:
             # The node should have refused the call. Its answer must not pass for that of ours.
             message = f"belongs to cluster {header.cluster_id}, which the call was not for"
             return Answer(Fate.UNKNOWN, message, answer.FOREIGN)
@@ -450,10 +451,10 @@ class _Progress(Generic[R]):
         """
         # An attempt can have no effect once its session or its whole cluster is gone.
         is_forgotten = self._refused is not None and self._refused[0].reach == Reach.FORGOTTEN
-        is_over = is_forgotten or self._is_astray
+        is_over = is_forgotten or self._is_for_other_cluster
         if self._answered is not None and (self._undecided == 1 or is_over):
             return self._answered
-        self._raise_if_astray()
+        self._raise_if_other_cluster()
         self._raise_if_refused()
         return None
 
@@ -462,8 +463,8 @@ class _Progress(Generic[R]):
         if self._kind == Kind.READ or self._undecided == 0:
             answer.raise_if_all_denied(self._denials)
 
-    def _raise_if_astray(self) -> None:
-        if not self._is_astray:
+    def _raise_if_other_cluster(self) -> None:
+        if not self._is_for_other_cluster:
             return
         if self._kind == Kind.READ or self._undecided == 0:
             raise other_cluster(self._plan.cluster or "", self._pool.cluster)

@@ -39,7 +39,7 @@ async def start_at(pool: Pool, address: str) -> None:
     """Starts discovery from a node that holds the client's first call, as a cut-off node does."""
     endpoint = pool.at(address)
     listed = await ask_for_members(endpoint, _ANSWER_SECONDS) if endpoint.link else None
-    if listed is not None and not pool.is_astray(listed.header.cluster_id):
+    if listed is not None and not pool.is_other_cluster(listed.header.cluster_id):
         pool.observe(endpoint, Header.of(listed.header), has_answered=False)
 
 

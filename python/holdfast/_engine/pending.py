@@ -64,7 +64,7 @@ class Pending(Generic[Req, Res]):
     @property
     def is_cluster_gone(self) -> bool:
         """Whether the client has switched to another cluster, where this was never applied."""
-        return self._runtime.is_astray(self._seq.session.cluster)
+        return self._runtime.is_other_cluster(self._seq.session.cluster)
 
     def send(self, *, deadline: float | None = None, budget: float | None = None) -> Future[Res]:
         """Sends the write until it is answered or the deadline passes. Repeatable until decided.

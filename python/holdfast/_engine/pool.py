@@ -53,7 +53,7 @@ class ForeignClusterError(Exception):
 
 
 class Pool:
-    """The endpoints of one cluster. Loop thread only, except for :meth:`is_astray`.
+    """The endpoints of one cluster. Loop thread only, except for :meth:`is_other_cluster`.
 
     Args:
         loop: runs the connections.
@@ -250,7 +250,7 @@ class Pool:
         for endpoint in list(self._endpoints):
             endpoint.close()
 
-    def is_astray(self, cluster: str | None) -> bool:
+    def is_other_cluster(self, cluster: str | None) -> bool:
         """Whether a call bound to this cluster can never be carried out."""
         return bool(cluster and self.cluster) and cluster != self.cluster
 

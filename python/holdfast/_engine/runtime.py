@@ -97,9 +97,9 @@ class Runtime:
         """The grant whose fence a write without one inherits at this moment."""
         return grants.innermost(self._grants, cluster, namespace)
 
-    def is_astray(self, cluster: str | None) -> bool:
+    def is_other_cluster(self, cluster: str | None) -> bool:
         """Whether a call bound to this cluster can never be carried out."""
-        return self.pool.is_astray(cluster)
+        return self.pool.is_other_cluster(cluster)
 
     def learn(self, answer: Res) -> Res:
         """Records the ids in an answer if the pool tracks them. Returns the answer."""
@@ -301,7 +301,7 @@ class Runtime:
 
     def _check(self, cluster: str | None) -> None:
         """Raises OtherCluster if a call bound to this cluster can never be carried out."""
-        if self.is_astray(cluster):
+        if self.is_other_cluster(cluster):
             raise other_cluster(cluster or "", self.pool.cluster)
 
     def _plan(

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
             cluster: str | None = None,
         ) -> Res: ...
 
-        def is_astray(self, cluster: str | None) -> bool:
+        def is_other_cluster(self, cluster: str | None) -> bool:
             """Whether the client uses a different cluster."""
 
 
@@ -128,7 +128,7 @@ class Sessions:
         session = self._current
         if session is None or not session.is_good_for_a_write():
             return None
-        if self._reader.is_astray(session.cluster):
+        if self._reader.is_other_cluster(session.cluster):
             return None
         if session.is_due_to_be_kept():
             # The keep-alive has its own deadline. Do not wait for it: the session is still good.

@@ -56,7 +56,7 @@ class ClaimWatch:
         self._running: list[Future[None]] = []
         # The only change source that the running watch reports; None for all.
         self._only: int | None = None
-        self._doubt: task.Signal[bool] = task.Signal()
+        self._read_due: task.Signal[bool] = task.Signal()
         context.engine.runtime.on_stale_fence.add(self._note_stale)
 
     @contextlib.contextmanager
@@ -142,7 +142,7 @@ class ClaimWatch:
         progress = progress_for(self._holder.lease.ttl)
         watch = await Watch.open(self._context, [ChangeSourceFilter(self._only)], None, progress)
         try:
-            self._doubt.tell(True)
+            self._read_due.tell(True)
             self.wake_all()
             while True:
                 change = await watch.next()
@@ -175,19 +175,19 @@ class ClaimWatch:
             for held in handles:
                 held.note_ended()
         elif handles:
-            self._doubt.tell(True)  # The fence names another member of the group, or is wrong.
+            self._read_due.tell(True)  # The fence names another member of the group, or is wrong.
 
     async def _keep_reading(self) -> None:
         renewed = self._holder.renewals.changed
         while self._holder.is_live:
-            await task.any_of(renewed, self._doubt)
-            renewed, self._doubt = self._holder.renewals.changed, task.Signal()
+            await task.any_of(renewed, self._read_due)
+            renewed, self._read_due = self._holder.renewals.changed, task.Signal()
             try:
                 await self._read()
             except HoldfastError as error:
                 log.debug("%s reads its claims again: %s", self._holder.subject, error)
                 await task.sleep(pause(self._holder.lease.ttl))
-                self._doubt.tell(True)
+                self._read_due.tell(True)
 
     async def _read(self) -> None:
         # The answer says nothing about the handles that are added while it is under way.

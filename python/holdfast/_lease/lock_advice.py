@@ -58,7 +58,7 @@ def note_withheld(namespace: str, request: Request, seconds: float) -> None:
     )
 
 
-def check_turns(namespace: str, request: Request) -> None:
+def check_shared_object(namespace: str, request: Request) -> None:
     """Warns if callers take turns on one object, although its lock has room for several."""
     slots = request.slots if isinstance(request.slots, int) else len(request.slots)
     if request.shared:

@@ -1,10 +1,10 @@
-"""A lock object: threads or tasks take turns, and each turn holds the cluster's lock.
+"""A lock object: threads or tasks acquire it one by one, and each gets the cluster's lock.
 
 Invariants:
 - The object has at most one grant, and at most one caller in the cluster's queue. Its other callers
   wait locally, in order of arrival.
-- A turn lasts until the program releases it, even if the grant is lost meanwhile. So the blocks of
-  one object never overlap.
+- An acquisition lasts until the program releases it, even if the grant is lost meanwhile. So the
+  blocks of one object never overlap.
 - A forked child starts with an empty queue, and never frees its parent's grant.
 """
 
@@ -34,8 +34,8 @@ class NamedLock:
     def __init__(self, locks: Locks, request: Request) -> None:
         self._locks = locks
         self.request = request
-        self.turn: Turn | None = None
-        """The last turn that got the lock."""
+        self.acquisition: Acquisition | None = None
+        """The last acquisition that got the lock."""
         self._queue = _Queue()
 
     def __reduce__(self) -> tuple[type[NamedLock], tuple[Locks, Request]]:
@@ -44,8 +44,8 @@ class NamedLock:
     @property
     def held(self) -> HeldLock | None:
         """The grant that this process has acquired and not released. It may be lost."""
-        turn = self.turn
-        return None if turn is None or turn.is_over or turn.is_inherited else turn.held
+        last = self.acquisition
+        return None if last is None or last.is_over or last.is_inherited else last.held
 
     def patience(self, blocking: bool, timeout: float | None) -> float | None:
         """How long ``acquire`` waits with these arguments, in seconds; None: without a limit."""
@@ -57,7 +57,9 @@ class NamedLock:
             raise ValueError(f"timeout is {timeout}; give 0 or more seconds, or -1 for no limit")
         return timeout
 
-    def acquire(self, seconds: float | None, *, blocks_thread: bool = False) -> task.Make[Turn]:
+    def acquire(
+        self, seconds: float | None, *, blocks_thread: bool = False
+    ) -> task.Make[Acquisition]:
         """Returns an operation that waits for this object, then for the lock, within ``seconds``.
 
         Raises:
@@ -68,35 +70,37 @@ class NamedLock:
         request = replace(
             self.request, wait=seconds, thread=user if blocks_thread else None
         ).begun()
-        return lambda: self._locks.unless_closed(name, self._acquire(request, user), Turn.give_up)
+        return lambda: self._locks.unless_closed(
+            name, self._acquire(request, user), Acquisition.give_up
+        )
 
-    def release(self, turn: Turn | None, *, is_failing: bool = False) -> Future[None]:
-        """Ends a turn at once. The future is done when the cluster has answered.
+    def release(self, acquisition: Acquisition | None, *, is_failing: bool = False) -> Future[None]:
+        """Ends an acquisition at once. The future is done when the cluster has answered.
 
         With ``is_failing``, nothing is raised.
 
         Raises:
-            RuntimeError: the turn is already over.
+            RuntimeError: the acquisition is already over.
             LeaseLost: the lock was lost, and the program has not seen that.
         """
-        if turn is not None and not turn.is_over:
-            if not turn.give_up() and not is_failing:
-                turn.held.lease.check_unseen()
+        if acquisition is not None and not acquisition.is_over:
+            if not acquisition.give_up() and not is_failing:
+                acquisition.held.lease.check_unseen()
         elif not is_failing:
             raise RuntimeError(f"cannot release lock {self.request.name!r}: it is not acquired")
-        return task.hand_over(lambda: _released(turn, is_failing=is_failing))
+        return task.hand_over(lambda: _released(acquisition, is_failing=is_failing))
 
-    async def _acquire(self, request: Request, user: int) -> Turn:
+    async def _acquire(self, request: Request, user: int) -> Acquisition:
         if self._queue.pid != os.getpid():
             self._queue = _Queue()
         queue, place = self._queue, task.Signal[bool]()
         queue.places.append(place)
         try:
             if queue.places[0] is not place:
-                await self._await_turn(place, request)
-            last = self.turn
+                await self._await_head(place, request)
+            last = self.acquisition
             if last is not None and not last.is_inherited:
-                # Otherwise a non-blocking call could find the lock still held by the last turn.
+                # Otherwise a non-blocking call could find the lock held by the last one.
                 with contextlib.suppress(LeaseLost, TimeoutError):
                     await task.within(request.time_left(), task.start(last.freed()))
             held = await self._locks.hold_as(request)
@@ -104,11 +108,11 @@ class NamedLock:
             queue.leave(place)
             raise
         held.lease.user = user
-        self.turn = Turn(held, queue, place)
-        return self.turn
+        self.acquisition = Acquisition(held, queue, place)
+        return self.acquisition
 
-    async def _await_turn(self, place: task.Signal[bool], request: Request) -> None:
-        _lock_advice.check_turns(self._locks.namespace, request)
+    async def _await_head(self, place: task.Signal[bool], request: Request) -> None:
+        _lock_advice.check_shared_object(self._locks.namespace, request)
         if (held := self.held) is not None and request.wait != 0:
             _lock_advice.check_wait(held.lease, request)
         if await place.wait(request.wait_left()):
@@ -120,7 +124,7 @@ class NamedLock:
             raise LockTaken(request.name)
 
 
-class Turn:
+class Acquisition:
     """One grant of a lock object, from its acquire to its release."""
 
     def __init__(self, held: HeldLock, queue: _Queue, place: task.Signal[bool]) -> None:
@@ -135,7 +139,7 @@ class Turn:
         return self._queue.pid != os.getpid()
 
     def give_up(self) -> bool:
-        """Ends the turn without waiting. Returns whether the lock was still held."""
+        """Ends the acquisition without waiting. Returns whether the lock was still held."""
         was_live = self.held.lease.give_up()
         if not self.is_inherited:
             task.spawn(self._pass_on)
@@ -154,7 +158,7 @@ class Turn:
         except LeaseLost:
             raise
         except HoldfastError:
-            pass  # The lease has logged the error and will expire. The whole turn was protected.
+            pass  # The lease has logged the error and will expire. The work was protected.
 
     async def _pass_on(self) -> None:
         self.is_over = True
@@ -184,10 +188,10 @@ class _Queue:
             self._is_waking = False
 
 
-async def _released(turn: Turn | None, *, is_failing: bool) -> None:
+async def _released(acquisition: Acquisition | None, *, is_failing: bool) -> None:
     try:
-        if turn is not None and not turn.is_inherited:
-            await turn.freed()
+        if acquisition is not None and not acquisition.is_inherited:
+            await acquisition.freed()
     except LeaseLost:
         if not is_failing:
             raise

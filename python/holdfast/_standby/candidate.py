@@ -140,7 +140,7 @@ class Candidate:
 
     async def leave(self) -> None:
         """Frees the change source, the name and the place in the queue. May be repeated."""
-        self._doubt()
+        self._let_status_lapse()
         turn, self.turn = self.turn, None
         if turn is not None:
             was_killed = turn.moves.is_moving and turn.cancelled.told
@@ -173,7 +173,7 @@ class Candidate:
         context = given.context.here()
         await _refuse_other_claims(context, given.master, source)
         while (lease := await self._open_or_wait(context, source)) is None:
-            self._doubt()
+            self._let_status_lapse()
         await _moves.announce(lease, source)
         log.info("master %s stands by for %s", given.master, given.source)
         claim = await lease.guard(lease.claims.hold(source, self._note_queued))
@@ -220,7 +220,7 @@ class Candidate:
         self.note(StandbyStatus.STANDING_BY)
         self._slot.close()
 
-    def _doubt(self) -> None:
+    def _let_status_lapse(self) -> None:
         """Keeps the status for a moment, so that a handover does not look like an outage."""
         self._known = (self.status, min(self._known[1], boottime.now() + ANSWER_MAX))
 

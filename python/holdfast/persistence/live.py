@@ -144,7 +144,7 @@ class Live:
             self._others.pop(number, None)
             self._tell(number, Written(None, ticket))
 
-    def doubted(self, numbers: set[int]) -> None:
+    def mark_unsaved(self, numbers: set[int]) -> None:
         """Records a save with an unknown outcome: the next save writes the objects again."""
         with self.lock:
             for number in numbers:

@@ -220,7 +220,7 @@ class ObjectStore(Store):
             try:
                 self._backend.remove(number)
             except BaseException:
-                self._live.doubted({number})
+                self._live.mark_unsaved({number})
                 raise
             self._live.removed(number, ticket)
 
@@ -330,7 +330,7 @@ class ObjectStore(Store):
                     first.changed = True
                 return roots
             family.flag_again()
-            self._live.doubted(removed)
+            self._live.mark_unsaved(removed)
         raise StoreError(
             f"{self.name}: another program removed parts of the object during each of "
             f"{_SAVES_MAX} attempts to save it; save it again"
@@ -403,7 +403,7 @@ class ObjectStore(Store):
             try:
                 self._backend.put([record for record in records if record[0] in members])
             except BaseException:
-                self._live.doubted(set(numbers))
+                self._live.mark_unsaved(set(numbers))
                 raise
             saved = {number: (member.obj, member.view.look) for number, member in members.items()}
             if copy_to is not None and copy_to in saved:

@@ -246,7 +246,7 @@ class Joint:
             member.follow(revision)
         self._end()
 
-    def held(self) -> set[_Place]:
+    def held(self) -> set[_CopyId]:
         """The copies without changes since the commit."""
         held = (member for member in self._members if member.is_still_held())
         return {(member.encoded, id(member.value)) for member in held}
@@ -256,7 +256,7 @@ class Joint:
             member.value._open = None
 
 
-_Place = tuple[bytes, int]
+_CopyId = tuple[bytes, int]
 """A copy in a commit: its encoded key and its identity."""
 
 

@@ -1,16 +1,16 @@
 """Runs transactions of one store that touch the same variables one after the other.
 
-The transactions wait in one queue, so that no two of them wait for each other. A transaction has
-its turn when no transaction ahead of it conflicts with it: readers of a variable run together, a
-writer runs alone. The variables of a run are known only at its end. But if a queued transaction
+The transactions wait in one queue, so that no two of them wait for each other. A transaction gets
+its *permit* when no transaction ahead of it conflicts with it: readers of a variable run together,
+a writer runs alone. The variables of a run are known only at its end. But if a queued transaction
 writes the first variable that a run reads, the run queues as a writer of that variable before
 reading it.
 
 This only makes transactions faster. The cluster decides whether a transaction is applied, so one
-that has waited for a second continues without a turn.
+that has waited for a second continues without a permit.
 
-There is no lock, and the queue holds turns weakly: a signal handler may run a transaction at any
-moment, or raise so that a turn is never given back.
+There is no lock, and the queue holds permits weakly: a signal handler may run a transaction at any
+moment, or raise so that a permit is never given back.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from holdfast._engine import green
 
 WAIT_SECONDS_MAX = 1.0
-"""Longest wait for a turn, in seconds: enough for some transactions ahead.
+"""Longest wait for a permit, in seconds: enough for some transactions ahead.
 
 A transaction inside another one would otherwise wait for it forever.
 """
@@ -38,7 +38,7 @@ class Touch(enum.IntEnum):
     WRITES = 1
 
 
-class Turn:
+class Permit:
     """The place of a transaction in the queue."""
 
     def __init__(self, footprint: Mapping[bytes, Touch]) -> None:
@@ -49,14 +49,14 @@ class Turn:
         """Gets an item when its wait is over."""
 
     def covers(self, footprint: Mapping[bytes, Touch]) -> bool:
-        """Whether the turn is for all of these variables."""
+        """Whether the permit is for all of these variables."""
         return all(self._footprint.get(key, -1) >= touch for key, touch in footprint.items())
 
     def writes(self, key: bytes) -> bool:
-        """Whether the turn is for writing this variable."""
+        """Whether the permit is for writing this variable."""
         return self._footprint.get(key) is Touch.WRITES
 
-    def conflicts_with(self, other: Turn) -> bool:
+    def conflicts_with(self, other: Permit) -> bool:
         """Whether one of the two writes a variable that the other touches."""
         common = self._footprint.keys() & other._footprint.keys()
         return any(self.writes(key) or other.writes(key) for key in common)
@@ -73,55 +73,55 @@ class Queue:
 
     def _begin(self) -> None:
         # Used as an ordered set, in order of arrival.
-        self._places: dict[weakref.ref[Turn], None] = {}
+        self._places: dict[weakref.ref[Permit], None] = {}
         self._pid = os.getpid()
 
-    def take(self, footprint: Mapping[bytes, Touch], seconds: float = math.inf) -> Turn | None:
-        """Waits for a turn, which must be given back; None after :data:`WAIT_SECONDS_MAX`.
+    def take(self, footprint: Mapping[bytes, Touch], seconds: float = math.inf) -> Permit | None:
+        """Waits for a permit, which must be given back; None after :data:`WAIT_SECONDS_MAX`.
 
         ``seconds`` is a shorter limit.
         """
         self._forget_parent()
-        turn = Turn(footprint)
+        permit = Permit(footprint)
         may_go = False
         try:
-            self._places[weakref.ref(turn)] = None
-            turn.has_waited = not _is_first(turn, self._turns())
-            if turn.has_waited:
-                turn.may_go.get(timeout=min(seconds, WAIT_SECONDS_MAX))
+            self._places[weakref.ref(permit)] = None
+            permit.has_waited = not _is_first(permit, self._permits())
+            if permit.has_waited:
+                permit.may_go.get(timeout=min(seconds, WAIT_SECONDS_MAX))
             may_go = True
         except queue.Empty:
             pass
         finally:
             # This also runs after Ctrl-C.
             if not may_go:
-                self.give_back(turn)
-        return turn if may_go else None
+                self.give_back(permit)
+        return permit if may_go else None
 
-    def join(self, key: bytes, seconds: float = math.inf) -> Turn | None:
-        """Waits for a turn to write a variable, if another transaction writes it or will."""
+    def join(self, key: bytes, seconds: float = math.inf) -> Permit | None:
+        """Waits for a permit to write a variable, if another transaction writes it or will."""
         self._forget_parent()
-        if not any(turn.writes(key) for turn in self._turns()):
+        if not any(permit.writes(key) for permit in self._permits()):
             return None
         return self.take({key: Touch.WRITES}, seconds)
 
-    def give_back(self, turn: Turn) -> None:
-        """Ends a turn, and starts those that waited for it."""
-        self._places.pop(weakref.ref(turn), None)
-        turns = self._turns()
-        for other in turns:
-            if other.conflicts_with(turn) and _is_first(other, turns):
+    def give_back(self, permit: Permit) -> None:
+        """Ends a permit, and starts those that waited for it."""
+        self._places.pop(weakref.ref(permit), None)
+        permits = self._permits()
+        for other in permits:
+            if other.conflicts_with(permit) and _is_first(other, permits):
                 other.may_go.put(None)
 
-    def _turns(self) -> list[Turn]:
-        turns = []
+    def _permits(self) -> list[Permit]:
+        permits = []
         for place in self._places.copy():
-            turn = place()
-            if turn is None:
+            permit = place()
+            if permit is None:
                 self._places.pop(place, None)
             else:
-                turns.append(turn)
-        return turns
+                permits.append(permit)
+        return permits
 
     def _forget_parent(self) -> None:
         """Empties the queue in a forked child, which does not have the waiting threads."""
@@ -129,10 +129,10 @@ class Queue:
             self._begin()
 
 
-def _is_first(turn: Turn, turns: list[Turn]) -> bool:
-    for other in turns:
-        if other is turn:
+def _is_first(permit: Permit, permits: list[Permit]) -> bool:
+    for other in permits:
+        if other is permit:
             break
-        if other.conflicts_with(turn):
+        if other.conflicts_with(permit):
             return False
     return True

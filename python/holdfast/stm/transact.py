@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from holdfast.watch import Change
 
     from .copies import Writes
-    from .queue import Queue, Touch, Turn
+    from .queue import Permit, Queue, Touch
     from .reading import Reader
     from .value import Variable
 
@@ -82,7 +82,7 @@ class Runner:
         self._deadline = until(timeout or reader.client.engine.deadline)
         # What the last run touched.
         self._footprint: Mapping[bytes, Touch] = {}
-        self._turn: Turn | None = None
+        self._permit: Permit | None = None
         # Failed runs since the start, or since the last wait for a change.
         self._vain = 0
 
@@ -104,7 +104,7 @@ class Runner:
                 elif self._commit(run):
                     return cast("T", returned)
         finally:
-            self._give_turn_back()
+            self._give_permit_back()
 
     def _call(self, function: Callable[[Transaction], T], run: Run) -> T | None:
         """Calls the function; its result counts only if the run was not interrupted."""
@@ -122,8 +122,8 @@ class Runner:
         else:
             return returned
         finally:
-            # Only the first run, which has no turn yet, joins the queue itself.
-            self._turn = run.turn or self._turn
+            # Only the first run, which has no permit yet, joins the queue itself.
+            self._permit = run.permit or self._permit
         return None
 
     def _commit(self, run: Run) -> bool:
@@ -131,7 +131,7 @@ class Runner:
         if not run.needs_commit():
             return True
         plan = run.plan(self._writes)
-        if not self._take_turn():
+        if not self._take_permit():
             return False
         try:
             Commit(self._reader, self._budget, plan).commit_by(self._deadline)
@@ -143,23 +143,23 @@ class Runner:
             return True
         return False
 
-    def _take_turn(self) -> bool:
+    def _take_permit(self) -> bool:
         """Waits until no other transaction of this store touches the same variables.
 
         Returns False if it had to wait, since the variables have then probably changed.
         """
-        if self._turn is not None and self._turn.covers(self._footprint):
+        if self._permit is not None and self._permit.covers(self._footprint):
             return True
-        # Released first: a run never holds one turn while it waits for another.
-        self._give_turn_back()
-        self._turn = self._queue.take(self._footprint, remaining(self._deadline))
-        has_waited = self._turn is not None and self._turn.has_waited
+        # Released first: a run never holds one permit while it waits for another.
+        self._give_permit_back()
+        self._permit = self._queue.take(self._footprint, remaining(self._deadline))
+        has_waited = self._permit is not None and self._permit.has_waited
         return not has_waited or not self._isolation.keeps_reads
 
-    def _give_turn_back(self) -> None:
-        if self._turn is not None:
-            self._queue.give_back(self._turn)
-            self._turn = None
+    def _give_permit_back(self) -> None:
+        if self._permit is not None:
+            self._queue.give_back(self._permit)
+            self._permit = None
 
     def _pause(self, error: HoldfastError, shortest: float) -> None:
         """Waits before the next run, longer each time; raises the error if the time is up."""
@@ -178,7 +178,7 @@ class Runner:
         if self._timeout == 0:
             raise self._waited_in_vain()
         # Let other transactions continue.
-        self._give_turn_back()
+        self._give_permit_back()
         client = self._reader.client
         context = client.context.of(run.cluster)
         seconds = None if self._timeout is None else remaining(self._deadline)

@@ -26,7 +26,7 @@ from .value import Content
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from .queue import Queue, Turn
+    from .queue import Permit, Queue
     from .reading import Reader
     from .value import Variable
 
@@ -140,7 +140,7 @@ class Run:
         reader: reads the variables.
         isolation: the isolation level.
         deadline: the deadline of its reads on the monotonic clock.
-        queue: where the run waits before its first read; None if it has a turn or needs none.
+        queue: where the run waits before its first read; None if it has a permit or needs none.
     """
 
     def __init__(
@@ -155,8 +155,8 @@ class Run:
         """The earliest revision of its reads."""
         self.cluster: str | None = None
         """The cluster of all reads; None before the first one."""
-        self.turn: Turn | None = None
-        """The turn that it waited for before its first read. Must be given back."""
+        self.permit: Permit | None = None
+        """The permit that it waited for before its first read. Must be given back."""
         self._isolation = isolation
         self._deadline = deadline
         self._queue = queue if isolation.keeps_reads else None
@@ -186,7 +186,7 @@ class Run:
         if not (key in self.reads and self._isolation.keeps_reads):
             if self._queue is not None:
                 # Wait only before the first read. A later wait would make earlier reads stale.
-                self.turn, self._queue = self._queue.join(key, remaining(self._deadline)), None
+                self.permit, self._queue = self._queue.join(key, remaining(self._deadline)), None
             self._fetch([key])
         return self.reads[key]
 

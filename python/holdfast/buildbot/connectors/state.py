@@ -47,8 +47,8 @@ _OBJECTS_MAX = 10_000
 """The size of the cache of objects: more than a site with thousands of builders needs."""
 
 
-class Place(NamedTuple):
-    """An object of the cluster."""
+class RemoteId(NamedTuple):
+    """The id of an object in the cluster."""
 
     object_id: int
     cluster: str
@@ -62,7 +62,7 @@ class NamedObject:
     name: str
     """As in the local database: shortened if it was too long."""
     class_name: str
-    place: Place | None = None
+    remote: RemoteId | None = None
     """The object in the cluster; None until it is looked up."""
 
 
@@ -174,9 +174,9 @@ class StateConnector:
         if found is None or self.is_local(found, name):
             self.stock.thdSetState(conn, objectid, name, value)
             return value
-        place = self._thd_place(found)
-        set_ = self._set_request(place.object_id, name, text, self.fence(found))
-        response = self._calls.start_write(calls.SET_STATE, set_, place.cluster).result()
+        remote = self._thd_remote_id(found)
+        set_ = self._set_request(remote.object_id, name, text, self.fence(found))
+        response = self._calls.start_write(calls.SET_STATE, set_, remote.cluster).result()
         return value if response.written else decoded(response.value, objectid, name)
 
     async def _get(self, objectid: int, key: str, default: Any) -> Any:
@@ -208,45 +208,45 @@ class StateConnector:
     async def _read(self, found: NamedObject, key: str) -> wire.GetStateResponse:
         """Reads a value in the cluster."""
 
-        def get(place: Place) -> Deferred[wire.GetStateResponse]:
-            request = self._get_request(place.object_id, key)
-            return self._calls.read(calls.GET_STATE, request, place.cluster)
+        def get(remote: RemoteId) -> Deferred[wire.GetStateResponse]:
+            request = self._get_request(remote.object_id, key)
+            return self._calls.read(calls.GET_STATE, request, remote.cluster)
 
-        response = await self._at_place(found, get)
+        response = await self._with_remote_id(found, get)
         if not response.is_object_gone:
             return response
-        found.place = None
-        return await self._at_place(found, get)
+        found.remote = None
+        return await self._with_remote_id(found, get)
 
     async def _write(
         self, found: NamedObject, key: str, text: bytes, if_revision: int | None = None
     ) -> wire.SetStateResponse:
         """Overwrites a value in the cluster. With ``if_revision``, only at that revision."""
 
-        def set_(place: Place) -> Deferred[wire.SetStateResponse]:
-            request = self._set_request(place.object_id, key, text, self.fence(found))
+        def set_(remote: RemoteId) -> Deferred[wire.SetStateResponse]:
+            request = self._set_request(remote.object_id, key, text, self.fence(found))
             if if_revision is not None:
                 request.if_revision = if_revision
-            return self._calls.write(calls.SET_STATE, request, place.cluster)
+            return self._calls.write(calls.SET_STATE, request, remote.cluster)
 
-        return await self._at_place(found, set_)
+        return await self._with_remote_id(found, set_)
 
     async def _write_new(
         self, found: NamedObject, key: str, text: bytes
     ) -> wire.CreateStateResponse:
         """Writes a value to the cluster unless the key already has one."""
 
-        def create(place: Place) -> Deferred[wire.CreateStateResponse]:
+        def create(remote: RemoteId) -> Deferred[wire.CreateStateResponse]:
             request = wire.CreateStateRequest(
                 namespace=self._calls.namespace,
-                object_id=place.object_id,
+                object_id=remote.object_id,
                 name=key,
                 value=text,
                 fence=self.fence(found),
             )
-            return self._calls.write(calls.CREATE_STATE, request, place.cluster)
+            return self._calls.write(calls.CREATE_STATE, request, remote.cluster)
 
-        return await self._at_place(found, create)
+        return await self._with_remote_id(found, create)
 
     def _find_object(self, objectid: int) -> Deferred[NamedObject | None]:
         found: Deferred[NamedObject | None] = self.db.pool.do(self._thd_find_object, objectid)
@@ -258,29 +258,31 @@ class StateConnector:
         row = conn.execute(query).first()
         return None if row is None else NamedObject(row.name, row.class_name)
 
-    async def _at_place(self, found: NamedObject, call: Callable[[Place], Deferred[Res]]) -> Res:
+    async def _with_remote_id(
+        self, found: NamedObject, call: Callable[[RemoteId], Deferred[Res]]
+    ) -> Res:
         """Makes a call for an object, which is looked up again if its id is no longer valid."""
         try:
-            return await call(await self._place(found))
+            return await call(await self._remote_id(found))
         except (NotFound, OtherCluster):
-            found.place = None
-            return await call(await self._place(found))
+            found.remote = None
+            return await call(await self._remote_id(found))
 
-    async def _place(self, found: NamedObject) -> Place:
-        place = found.place
-        if place is None:
+    async def _remote_id(self, found: NamedObject) -> RemoteId:
+        remote = found.remote
+        if remote is None:
             response = await self._calls.write(calls.GET_OBJECT_ID, self._id_request(found))
-            place = found.place = Place(response.object_id, response.header.cluster_id)
-        return place
+            remote = found.remote = RemoteId(response.object_id, response.header.cluster_id)
+        return remote
 
     def _thd_read(self, found: NamedObject, key: str) -> wire.GetStateResponse:
-        place = self._thd_place(found)
-        get = self._get_request(place.object_id, key)
-        return self._calls.start_read(calls.GET_STATE, get, place.cluster).result()
+        remote = self._thd_remote_id(found)
+        get = self._get_request(remote.object_id, key)
+        return self._calls.start_read(calls.GET_STATE, get, remote.cluster).result()
 
-    def _thd_place(self, found: NamedObject) -> Place:
+    def _thd_remote_id(self, found: NamedObject) -> RemoteId:
         response = self._calls.start_write(calls.GET_OBJECT_ID, self._id_request(found)).result()
-        return Place(response.object_id, response.header.cluster_id)
+        return RemoteId(response.object_id, response.header.cluster_id)
 
     def _id_request(self, found: NamedObject) -> wire.GetObjectIdRequest:
         return wire.GetObjectIdRequest(

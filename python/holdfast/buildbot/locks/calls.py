@@ -144,7 +144,7 @@ class Grant:
         """Whether the lease has enough time left to begin work."""
         return self.is_live and self._lease.life.remaining() > STOP_S + self._period
 
-    def doubt(self) -> str | None:
+    def reason_to_stop(self) -> str | None:
         """Returns the reason why work under the lock must stop now, if there is one."""
         if self.is_live and self._lease.life.remaining() > STOP_S:
             return None
@@ -155,16 +155,16 @@ class Grant:
             return "this master did not respond for too long"
         return "this master was cut off from the cluster, or suspended, for too long"
 
-    def doubted(self) -> Deferred[str]:
-        """Fires with the first :meth:`doubt`."""
-        return deferred_of(task.start(self._await_doubt()))
+    def when_must_stop(self) -> Deferred[str]:
+        """Fires with the first :meth:`reason_to_stop`."""
+        return deferred_of(task.start(self._await_reason_to_stop()))
 
     def free(self) -> None:
         """Frees the lock in the background, as soon as the cluster answers."""
         self.held.give_up()
 
-    async def _await_doubt(self) -> str:
-        while (why := self.doubt()) is None:
+    async def _await_reason_to_stop(self) -> str:
+        while (why := self.reason_to_stop()) is None:
             await self._lease.lost(min(self._lease.life.remaining() - STOP_S, BRIEF_S))
         return why
 

@@ -82,7 +82,7 @@ class Ticket:
     def check(self) -> bool:
         """Returns whether all locks are held. First checks the clock and reports any loss."""
         for name, grant in list(self._grants.items()):
-            why = grant.doubt()
+            why = grant.reason_to_stop()
             if why is not None:
                 self._lose(why, name)
         return self.is_held
@@ -110,7 +110,7 @@ class Ticket:
 
     def _watch(self, name: str, grant: Grant) -> defer.Deferred[Any]:
         async def watch() -> None:
-            self._lose(await grant.doubted(), name)
+            self._lose(await grant.when_must_stop(), name)
 
         return spawn(watch(), f"watching the lock {name!r}")
 

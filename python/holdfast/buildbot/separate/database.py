@@ -83,7 +83,7 @@ class Database:
         self.crashed: dict[int, str] = {}
         """The names of masters that are marked active and do not advance, by id."""
         self._seen: dict[int, _Master] | None = None
-        self._doubts: dict[int, int] = {}
+        self._idle_checks: dict[int, int] = {}
         """For each active master, by id: the number of checks in which it has not advanced."""
         self._living: set[int] = set()
         self._looking = Lock()
@@ -172,20 +172,20 @@ class Database:
             before = None if self._seen is None else self._seen.get(one.id)
             if not one.is_active:
                 self._living.discard(one.id)
-                self._doubts.pop(one.id, None)
+                self._idle_checks.pop(one.id, None)
             elif one.id in self._living:
                 continue  # Until Buildbot marks it inactive, and frees its schedulers.
             elif self._seen is None or (before and before.last_active >= one.last_active):
-                self._doubts[one.id] = self._doubts.get(one.id, 0) + 1
+                self._idle_checks[one.id] = self._idle_checks.get(one.id, 0) + 1
             else:
                 self._living.add(one.id)
-                self._doubts.pop(one.id, None)
+                self._idle_checks.pop(one.id, None)
         self._seen = {one.id: one for one in masters}
         # Allow one extra check, because a busy master may be late.
-        unclear = {id_ for id_, looks in self._doubts.items() if looks <= LOOKS + 1}
+        unclear = {id_ for id_, looks in self._idle_checks.items() if looks <= LOOKS + 1}
         found = self._living or unclear
         self.others = [one.name for one in masters if one.id in found]
-        crashed = self._doubts.keys() - unclear - self._living
+        crashed = self._idle_checks.keys() - unclear - self._living
         self.crashed = {one.id: one.name for one in masters if one.id in crashed}
         self._set(Use.SHARED if self._living else Use.UNCLEAR if unclear else Use.OWN)
 

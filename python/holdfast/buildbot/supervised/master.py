@@ -30,7 +30,7 @@ from holdfast.buildbot.gates import web
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.locks.service import LockService
 from holdfast.buildbot.shared.database import dialects
-from holdfast.buildbot.supervised import configuration, duplicate_masters, files, logs, turns
+from holdfast.buildbot.supervised import configuration, duplicate_masters, files, load_lock, logs
 from holdfast.buildbot.supervised.connection import ERRORS_MAX
 from holdfast.buildbot.supervised.ports import Ports
 from holdfast.buildbot.supervisor import directory, wire
@@ -259,7 +259,7 @@ class Supervised:
         """Runs in a thread."""
         self._set_waiting(True)
         try:
-            with turns.turn():
+            with load_lock.held():
                 self._set_waiting(False)
                 loaded = load()
         except ConfigErrors as error:

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from holdfast.stm import queue
-from holdfast.stm.queue import Queue, Touch, Turn
+from holdfast.stm.queue import Permit, Queue, Touch
 from tests.support.cluster import wait_until
 from tests.support.fork import start_child
 from tests.support.scale import HANG, bound
@@ -20,13 +20,13 @@ READS, WRITES = Touch.READS, Touch.WRITES
 
 @pytest.fixture(autouse=True)
 def _long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes turns come in order, however long they take."""
+    """Makes permits come in order, however long they take."""
     monkeypatch.setattr(queue, "WAIT_SECONDS_MAX", HANG)
 
 
-def taken(turn: Turn | None) -> Turn:
-    assert turn is not None
-    return turn
+def taken(permit: Permit | None) -> Permit:
+    assert permit is not None
+    return permit
 
 
 def wait_until_queued(queue: Queue, count: int) -> None:
@@ -71,13 +71,13 @@ def test_a_run_that_finds_a_writer_is_queued() -> None:
         wait_until_queued(places, 2)
         assert not joining.done()
         places.give_back(writer)
-        turn = taken(joining.result(HANG))
-    assert turn.covers({b"1": WRITES})
-    places.give_back(turn)
+        permit = taken(joining.result(HANG))
+    assert permit.covers({b"1": WRITES})
+    places.give_back(permit)
     assert not places._places
 
 
-def test_a_long_wait_ends_without_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_wait_ends_without_a_permit(monkeypatch: pytest.MonkeyPatch) -> None:
     places = Queue()
     first = taken(places.take({b"1": WRITES}))
     begun = time.monotonic()
@@ -95,13 +95,13 @@ def test_a_long_wait_ends_without_a_turn(monkeypatch: pytest.MonkeyPatch) -> Non
 # guarantee: fork-and-signal-safety
 def test_forks_child_begins_with_empty_lines() -> None:
     places = Queue()
-    turn = taken(places.take({b"1": WRITES}))
+    permit = taken(places.take({b"1": WRITES}))
 
     def take() -> None:
         assert not taken(places.take({b"1": WRITES})).has_waited
 
     pid = start_child(take)
-    places.give_back(turn)
+    places.give_back(permit)
     assert os.waitpid(pid, 0)[1] == 0
 
 
@@ -120,15 +120,15 @@ def test_interrupted_wait_leaves_the_queue(monkeypatch: pytest.MonkeyPatch) -> N
     assert not places._places
 
 
-# Ctrl-C may arrive before the turn is released.
+# Ctrl-C may arrive before the permit is released.
 # guarantee: fork-and-signal-safety
-def test_turn_that_nobody_has_holds_nobody_up() -> None:
+def test_permit_that_nobody_has_holds_nobody_up() -> None:
     places = Queue()
     places.take({b"1": WRITES})
     assert not taken(places.take({b"1": WRITES})).has_waited
 
 
-def test_any_number_of_overlapping_turns_all_come_to_go() -> None:
+def test_any_number_of_overlapping_permits_all_come_to_go() -> None:
     places = Queue()
     inside = {b"a": 0, b"b": 0, b"c": 0}
     lock = threading.Lock()
@@ -137,16 +137,16 @@ def test_any_number_of_overlapping_turns_all_come_to_go() -> None:
         keys = sorted(inside)
         for round_ in range(200):
             touched = {keys[(number + round_) % 3]: WRITES, keys[(number * round_) % 3]: WRITES}
-            turn = taken(places.take(touched))
+            permit = taken(places.take(touched))
             with lock:
                 for key in touched:
                     inside[key] += 1
                     assert inside[key] == 1
-            time.sleep(0)  # lets the other threads run during this turn
+            time.sleep(0)  # lets the other threads run meanwhile
             with lock:
                 for key in touched:
                     inside[key] -= 1
-            places.give_back(turn)
+            places.give_back(permit)
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(run, range(8)))

@@ -29,7 +29,7 @@ class WithStandby(Separate):
 
     _duties: Duties | None = None
     _whole: str | None = None
-    _doubt: str | None = None
+    _why_unclear: str | None = None
     """Why this master does not know yet whether it has its database to itself."""
 
     @property
@@ -40,7 +40,7 @@ class WithStandby(Separate):
     @property
     def has_cleaned_up(self) -> bool:
         """Whether the requests of this database's former masters are settled."""
-        return bool(self._replacing.called) and self._doubt is None
+        return bool(self._replacing.called) and self._why_unclear is None
 
     def digest_for(self, site: str) -> str | None:
         """Returns the configuration's digest. It may cover tokens, so the site's id salts it."""
@@ -97,17 +97,17 @@ class WithStandby(Separate):
         if use is Use.UNCLEAR and self._duties is None:
             # Each start on a copy of a running master's database comes here. Without a lease, the
             # master would count as down.
-            self._doubt = (
+            self._why_unclear = (
                 f"is starting, and waits for about a minute: {', '.join(self._database.others)} is "
                 "marked active in this master's database, which is normal for a copy"
             )
-            note(self._doubt)
+            note(self._why_unclear)
             self._ownership.resume()
         else:
             try:
                 await super()._adapt_to(use)
             finally:
-                self._doubt = None
+                self._why_unclear = None
 
     def _may_claim(self) -> bool:
         return self._duties is not None and self._duties.role.is_active
@@ -130,7 +130,7 @@ class WithStandby(Separate):
             return status
         role = duties.role
         status.update(
-            held=[*filter(None, [self._doubt]), *duties.warnings()], takeover=duties.takeover
+            held=[*filter(None, [self._why_unclear]), *duties.warnings()], takeover=duties.takeover
         )
         if role.site is not None and not role.is_stopping:
             status["role"] = "active" if role.is_active else "standby"

@@ -19,20 +19,20 @@ class Place:
     is_live = is_fresh = True
 
     def __init__(self, queues, request):
-        self._queues, self.request, self._doubted = queues, request, defer.Deferred()
+        self._queues, self.request, self._must_stop = queues, request, defer.Deferred()
         self.requester = SimpleNamespace(label=request.label, pid=os.getpid())
         self.granted = defer.Deferred(lambda _: self.free())
 
-    def doubt(self):
+    def reason_to_stop(self):
         return None if self.is_live else "it has expired"
 
-    def doubted(self):
-        self._doubted = defer.Deferred()
-        return self._doubted
+    def when_must_stop(self):
+        self._must_stop = defer.Deferred()
+        return self._must_stop
 
     def expire(self):
         self.free()
-        self._doubted.callback(self.doubt())
+        self._must_stop.callback(self.reason_to_stop())
 
     def free(self):
         self.is_live = self.is_fresh = False

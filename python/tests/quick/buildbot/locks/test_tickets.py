@@ -155,7 +155,7 @@ def test_build_id_of_another_master_counts_only_on_a_shared_database(
 
 
 @pytest.mark.parametrize(
-    ("left_s", "loss", "is_fresh", "doubt"),
+    ("left_s", "loss", "is_fresh", "reason"),
     [
         (STOP_S + 4, None, True, "None"),
         (STOP_S + 3, None, False, "None"),
@@ -164,9 +164,9 @@ def test_build_id_of_another_master_counts_only_on_a_shared_database(
         (60, Loss.CLOSED, False, "did not respond"),
     ],
 )
-def test_grant_is_doubted_before_its_lease_ends(left_s, loss, is_fresh, doubt):
+def test_grant_stops_its_work_before_its_lease_ends(left_s, loss, is_fresh, reason):
     life = SimpleNamespace(remaining=lambda: left_s, loss=lambda: loss)
     lease = SimpleNamespace(life=life, is_live=loss is None, renew_every=nothing)
     grant = Grant(SimpleNamespace(lease=lease), period=3)
     assert grant.is_fresh == is_fresh
-    assert doubt in str(grant.doubt())
+    assert reason in str(grant.reason_to_stop())

@@ -1,4 +1,4 @@
-"""The supervisor's files, the turns at ``master.cfg``, and Buildbot's flags."""
+"""The supervisor's files, the lock on loading ``master.cfg``, and Buildbot's flags."""
 
 # guarantee: drop-in-supervisor
 
@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from buildbot.scripts import runner
 
-from holdfast.buildbot.supervised import turns
+from holdfast.buildbot.supervised import load_lock
 from holdfast.buildbot.supervisor import arguments, directory, occupancy
 from holdfast.buildbot.supervisor.wire import Failure
 from tests.support.fork import start_for_result
@@ -49,10 +49,10 @@ def test_log_is_cut_beyond_its_limit(held, beyond):
 def test_wait_for_a_load_that_hangs_follows_the_last_load(monkeypatch, load_s, wait_s):
     slept = []
     clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept))
-    monkeypatch.setattr(turns, "time", clock)
-    with turns.turn():
+    monkeypatch.setattr(load_lock, "time", clock)
+    with load_lock.held():
         clock.sleep(load_s)
-    with turns.turn(), turns.turn(), turns.turn():
+    with load_lock.held(), load_lock.held(), load_lock.held():
         assert sum(slept) == pytest.approx(load_s + wait_s, abs=0.2)
 
 

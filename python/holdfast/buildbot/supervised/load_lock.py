@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 WAIT_MIN_S, WAIT_MAX_S = 10.0, 60.0
-"""The bounds of a turn, in seconds. Between them, it is three times the last load."""
+"""The bounds of a wait for the lock, in seconds. Between them, it is three times the last load."""
 PAUSE_S = 0.05
 _WIDTH = 16
 _TOOK, _BEGAN = 0, _WIDTH
@@ -27,7 +27,7 @@ _TOOK, _BEGAN = 0, _WIDTH
 
 
 @contextlib.contextmanager
-def turn() -> Iterator[None]:
+def held() -> Iterator[None]:
     """Waits for the lock, and holds it. Blocks."""
     directory.make_home()
     lock = os.open(directory.LOAD_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
