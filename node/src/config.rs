@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
+use holdfast_proto::address::Address;
 use serde::{Deserialize, Serialize};
 
 /// The default port for clients.
@@ -213,20 +214,20 @@ impl Config {
     }
 }
 
-/// Splits `HOST` or `HOST:PORT` into host and port; `None` if the text has neither form.
+/// Normalizes `HOST` or `HOST:PORT` for comparison; `None` if the host is neither a DNS name nor an IP address.
 ///
 /// A name is returned in lower case and without a final dot. An IPv6 address is returned without brackets and zone.
 pub(crate) fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
         return Some((ip.to_string(), None));
     }
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, "")) => (host, None),
-        Some((host, port)) => (host, Some(port.parse().ok()?)),
-        None => (text, None),
-    };
-    if let Some(inner) = host.strip_prefix('[') {
-        let ip: Ipv6Addr = inner.strip_suffix(']')?.split('%').next()?.parse().ok()?;
+    // A `Host` header may have an empty port (RFC 3986, section 3.2.3).
+    let Address { host, is_bracketed, port } = match text.strip_suffix(':') {
+        Some(host) => Address::parse(host).filter(|it| it.port.is_none()),
+        None => Address::parse(text),
+    }?;
+    if is_bracketed {
+        let ip: Ipv6Addr = host.split('%').next()?.parse().ok()?;
         return Some((ip.to_string(), port));
     }
     // Length limits are from RFC 1035, section 2.3.4. Allow underscores, as container names often have them.

@@ -12,6 +12,8 @@ use std::{io, process, thread};
 
 use tokio::sync::watch;
 
+use crate::address::split;
+
 /// How long after the start of a lookup a caller still prefers its answer to the last one. A follower that checks
 /// whether its leader has died waits 50 ms in all.
 const FRESH_MAX: Duration = Duration::from_millis(10);
@@ -65,18 +67,13 @@ async fn find(endpoint: &str, fresh_max: Duration) -> io::Result<Vec<SocketAddr>
     if let Ok(address) = endpoint.parse() {
         return Ok(vec![address]);
     }
+    // Only the resolver reads an IPv6 address with a named zone.
     let (host, port) =
         split(endpoint).ok_or_else(|| io::Error::other("it is not of the form HOST:PORT"))?;
     let resolve = |host: &str| Ok((host, 0).to_socket_addrs()?.collect());
     let mut addresses = addresses(host, fresh_max, resolve).await?;
     addresses.iter_mut().for_each(|address| address.set_port(port));
     Ok(addresses)
-}
-
-fn split(endpoint: &str) -> Option<(&str, u16)> {
-    let (host, port) = endpoint.rsplit_once(':')?;
-    // Only the resolver reads an IPv6 address with a named zone.
-    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
 async fn addresses(

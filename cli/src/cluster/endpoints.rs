@@ -7,6 +7,7 @@
 use std::net::Ipv6Addr;
 
 use holdfast_node::config::CLIENT_PORT;
+use holdfast_proto::address::{Address, is_endpoint};
 
 use super::args::ClusterArgs;
 use super::local::{LocalCluster, LocalName, Places, chosen};
@@ -119,29 +120,19 @@ pub(crate) fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> 
     Err(Failure::new(Code::Usage, what).help(help))
 }
 
-fn is_endpoint(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| {
-        let is_bracketed = host.starts_with('[') && host.ends_with(']');
-        !host.is_empty()
-            && !host.contains('/')
-            && (is_bracketed || !host.contains(':'))
-            && port.parse::<u16>().is_ok_and(|port| port > 0)
-    })
-}
-
 /// Suggests a correction for an invalid endpoint.
 fn meant(wrong: &str) -> Option<String> {
     let address = wrong.split_once("://").map_or(wrong, |(_, rest)| rest);
     let address = address.split('/').next().unwrap_or_default();
     // An IPv6 address without brackets is ambiguous: the user may have meant its last part as a port.
-    let with_port = address.rsplit_once(':').filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok());
-    let meant = match with_port {
-        Some((host, port)) => format!("[{host}]:{port}"),
-        None if address.parse::<Ipv6Addr>().is_ok() => format!("[{address}]:{CLIENT_PORT}"),
-        None if address.contains(':') => address.to_owned(),
-        None => format!("{address}:{CLIENT_PORT}"),
+    let meant = match Address::parse(address) {
+        Some(parsed) if parsed.port.is_some() && parsed.host.parse::<Ipv6Addr>().is_ok() => {
+            Address { is_bracketed: true, ..parsed }.to_string()
+        }
+        _ if address.parse::<Ipv6Addr>().is_ok() => format!("[{address}]:{CLIENT_PORT}"),
+        parsed => parsed?.or_port(CLIENT_PORT).to_string(),
     };
-    (meant != wrong && !address.is_empty() && is_endpoint(&meant)).then_some(meant)
+    (meant != wrong && is_endpoint(&meant)).then_some(meant)
 }
 
 #[cfg(test)]
@@ -150,10 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_host_and_port() {
-        for right in ["127.0.0.1:7480", "node-1.example:7480", "[::1]:7480"] {
-            assert!(is_endpoint(right), "{right}");
-        }
+    fn a_wrong_endpoint_gets_a_correction() {
         for (wrong, expected) in [
             ("", None),
             (":7480", None),
@@ -164,6 +152,7 @@ mod tests {
             ("http://host:1", Some("host:1")),
             ("http://host:1/", Some("host:1")),
             ("::1:7480", Some("[::1]:7480")),
+            ("[::1]", Some("[::1]:7480")),
             ("fd00::2", Some("[fd00::2]:7480")),
         ] {
             assert!(!is_endpoint(wrong), "{wrong}");

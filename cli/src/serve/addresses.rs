@@ -9,6 +9,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use holdfast_node::config::{Config, PEER_PORT, Start};
+use holdfast_proto::address::{self, Address};
 
 use super::args::ServeArgs;
 use super::config_file::ConfigFile;
@@ -39,8 +40,10 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     // An explicitly given address is also used as the advertised address, unless it is a wildcard.
     let is_given = peer.is_some_and(|addr| !addr.ip().is_unspecified());
     if config.advertise_peer.is_none() && !is_given && config.peer_addr.port() != 0 {
-        let host = config.advertise_client.as_ref().and_then(|client| client.rsplit_once(':'));
-        config.advertise_peer = host.map(|(host, _)| format!("{host}:{}", config.peer_addr.port()));
+        let client = config.advertise_client.as_deref().and_then(Address::parse);
+        let port = Some(config.peer_addr.port());
+        config.advertise_peer =
+            client.filter(|it| it.port.is_some()).map(|it| Address { port, ..it }.to_string());
     }
 }
 
@@ -56,8 +59,7 @@ fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
 
 /// Derives a listen address from the node's `host:port` name. Avoids DNS, because the name may not resolve yet.
 fn listener(name: &str) -> Option<SocketAddr> {
-    let (host, port) = name.rsplit_once(':')?;
-    let port: u16 = port.parse().ok()?;
+    let (host, port) = address::split(name)?;
     Some(match name.parse::<SocketAddr>() {
         Ok(addr) if addr.ip().is_loopback() => addr,
         Ok(SocketAddr::V4(_)) => (Ipv4Addr::UNSPECIFIED, port).into(),

@@ -11,6 +11,7 @@ use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use holdfast_proto::address::is_endpoint;
 use holdfast_proto::names;
 use holdfast_proto::tls::Untrusted;
 use tokio::sync::oneshot;
@@ -288,7 +289,7 @@ impl fmt::Debug for Endpoint {
 fn target(address: &str, config: &ClientConfig) -> Result<tonic::transport::Endpoint, String> {
     let target = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
         .ok()
-        .filter(|target| target.uri().port().is_some())
+        .filter(|_| is_endpoint(address))
         .ok_or_else(|| format!("{address:?} is not of the form host:port"))?;
     Ok(target
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

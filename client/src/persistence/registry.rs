@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
+use holdfast_proto::address::Address;
 use holdfast_proto::secrets::redacted;
 use holdfast_proto::stray;
 
@@ -87,11 +88,8 @@ fn meant_uri(path: &str) -> Option<String> {
 
 /// Whether a path looks like `HOST:PORT[,HOST:PORT…][/NAMESPACE]`.
 fn is_endpoints(path: &str) -> bool {
-    let has_port =
-        |it: &str| it.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let first = path.split([',', '/']).next().unwrap_or_default();
-    // An IPv6 address has colons within its brackets.
-    first.rsplit(']').next().is_some_and(has_port)
+    Address::parse(first).is_some_and(|it| it.port.is_some() && !it.is_ambiguous())
 }
 
 /// Registers the constructor that [`make_store`] uses for a scheme. Replaces any earlier constructor for that scheme.
@@ -138,7 +136,7 @@ mod tests {
 
     #[test]
     fn endpoints_are_told_from_paths() {
-        assert!(["a:7480,b:7490", "[::1]:7480/jobs"].into_iter().all(is_endpoints));
+        assert!(["a:7480,b:7490", "[::1]:7480/jobs", ":7480/jobs"].into_iter().all(is_endpoints));
         assert!(!["./a:7480", "holdfast://a:7480", "run-12:30:00"].into_iter().any(is_endpoints));
     }
 

@@ -150,9 +150,12 @@ async fn unavailable_names_endpoints_and_reasons() {
 // guarantee: checked-input
 #[tokio::test]
 async fn hopeless_endpoints_fail_at_once() {
-    let client = client_of(vec!["localhost".to_owned(), "a b:1".to_owned()]);
+    let client = client_of(["localhost", "a b:1", "localhost:1/"].map(str::to_owned).into());
     let error = in_time(client.state().get(1, "key")).await.expect_err("they are no addresses");
-    assert!(error.to_string().contains("\"localhost\" is not of the form host:port"), "{error}");
+    for wrong in ["localhost", "localhost:1/"] {
+        let said = format!("{wrong:?} is not of the form host:port");
+        assert!(error.to_string().contains(&said), "{error}");
+    }
     let error =
         in_time(client_of(Vec::new()).state().set(1, "key", "value")).await.expect_err("none");
     assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");

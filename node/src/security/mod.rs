@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use holdfast_machine::trust::Authority;
+use holdfast_proto::address;
 use rustls::client::Resumption;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
@@ -167,7 +168,7 @@ impl Security {
 
 /// Whether a `host:port` endpoint is a loopback address. Names are not resolved.
 pub(crate) fn is_loopback(endpoint: &str) -> bool {
-    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let host = address::split(endpoint).map_or(endpoint, |(host, _)| host);
+    let ip = host.parse::<IpAddr>();
     host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }

@@ -41,7 +41,8 @@ impl Addresses {
 
     /// The machine that currently listens at an endpoint, if any.
     pub(super) fn listener(&self, endpoint: &str) -> Option<Listener> {
-        let address = endpoint.split_once(':').map_or(endpoint, |(address, _)| address);
+        let address =
+            holdfast_proto::address::split(endpoint).map_or(endpoint, |(address, _)| address);
         let mut inner = locked(&self.0);
         let Inner { random, machines } = &mut *inner;
         match machines.get(address)?.as_slice() {

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use holdfast_client::{Member, Members};
+use holdfast_node::config::{CLIENT_PORT, PEER_PORT};
 use holdfast_node::schema;
+use holdfast_proto::address;
 use serde_json::{Value, json};
 
 use super::trust::seed;
@@ -302,11 +304,13 @@ async fn readmit(connection: &Connection, removed: &Removed, output: Output) -> 
 /// The flags that start a new node at the addresses of an old one.
 fn address_flags(old: &Member) -> String {
     let mut line = String::new();
-    for (kind, endpoint) in [("client", &old.client_endpoint), ("peer", &old.peer_endpoint)] {
+    for (kind, endpoint, default_port) in
+        [("client", &old.client_endpoint, CLIENT_PORT), ("peer", &old.peer_endpoint, PEER_PORT)]
+    {
         line += &match endpoint.parse::<std::net::SocketAddr>() {
             Ok(_) => format!(" --{kind}-addr {}", word(endpoint)),
             Err(_) => {
-                let port = word(endpoint.rsplit(':').next().unwrap_or_default());
+                let port = address::split(endpoint).map_or(default_port, |(_, port)| port);
                 let advertise = option(&format!("--advertise-{kind}"), endpoint);
                 format!(" --{kind}-addr 0.0.0.0:{port} {advertise}")
             }

@@ -103,7 +103,7 @@ pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
 
 /// The port of `HOST:PORT`.
 pub(super) fn of(address: &str) -> Option<u16> {
-    address.rsplit_once(':')?.1.parse().ok()
+    holdfast_proto::address::split(address).map(|(_, port)| port)
 }
 
 fn try_bind(port: u16) -> io::Result<()> {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use holdfast_proto::address::Address;
+
 use super::WAIT;
 use crate::base::{CALL_TIMEOUT_MAX, ClientConfig};
 use crate::engine::Credential;
@@ -86,24 +88,12 @@ fn hosts(uri: &Uri, text: &str) -> Result<Vec<String>, Error> {
     let hosts = text.split(',').filter(|host| !host.is_empty());
     hosts
         .map(|host| {
-            with_port(host)
+            Address::parse(host)
+                .filter(|it| it.is_valid())
+                .map(|it| it.or_port(PORT).to_string())
                 .ok_or_else(|| uri.bad(format!("{host:?} is not of the form HOST or HOST:PORT")))
         })
         .collect()
-}
-
-/// Returns `host:port`, adding the default port if needed, or `None` if the address is invalid.
-fn with_port(host: &str) -> Option<String> {
-    // Look for the port's colon only after `]`, because a bracketed IPv6 address contains colons too.
-    let behind = host.rfind(']').map_or(0, |bracket| bracket + 1);
-    let colon = host[behind..].find(':').map(|at| behind + at);
-    let (name, port) = match colon {
-        Some(colon) => (&host[..colon], host[colon + 1..].parse().ok()?),
-        None => (host, PORT),
-    };
-    let is_bracketed = behind == 0 || (name.starts_with('[') && behind == name.len());
-    let is_name = !name.is_empty() && !name.contains(['@', '/', ' ']) && is_bracketed;
-    (is_name && port != 0).then(|| format!("{name}:{port}"))
 }
 
 fn seconds(uri: &Uri, text: &str) -> Result<Duration, Error> {
