@@ -28,6 +28,17 @@ pub fn decode(bytes: &[u8]) -> Result<&str, String> {
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
+/// Percent-decodes a text (RFC 3986, section 2.1). Returns `None` if it has a stray `%`, or the result is not UTF-8.
+pub fn percent_decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.extend(hex::decode(digits).ok()?.into_iter().chain(rest.bytes()));
+    }
+    String::from_utf8(bytes).ok()
+}
+
 /// Whether a terminal interprets a character instead of displaying it. Such characters are C0, DEL and C1, the line and
 /// paragraph separators, and the bidirectional controls (Unicode's property `Bidi_Control`).
 pub fn is_control(c: char) -> bool {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use holdfast_proto::text::percent_decode;
+
 use super::error::Error;
 
 /// A parsed URI: `scheme://authority/path?name=value&…`. A plain path is treated as a `file` URI.
@@ -38,7 +40,8 @@ impl Uri {
                 text: text.to_owned(),
             });
         };
-        let decode = |text: &str| decode(text).ok_or_else(|| bad("it has an invalid % escape"));
+        let decode =
+            |text: &str| percent_decode(text).ok_or_else(|| bad("it has an invalid % escape"));
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         let path = place.find('/').unwrap_or(place.len());
         let (authority, path) = place.split_at(path);
@@ -73,21 +76,6 @@ impl fmt::Display for Uri {
 pub(super) fn is_scheme(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-}
-
-/// Percent-decodes a text (RFC 3986, section 2.1). Returns `None` if the result is not UTF-8.
-fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        bytes.push(u8::try_from(digit()? << 4 | digit()?).ok()?);
-    }
-    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]
@@ -127,7 +115,8 @@ mod tests {
 
     #[test]
     fn what_stands_for_no_text_is_refused() {
-        for text in ["", "file:///a%", "file:///a%2", "file:///%zz", "file:///%ff"] {
+        for text in ["", "file:///a%", "file:///a%2", "file:///%zz", "file:///%ff", "file:///%aé"]
+        {
             let refused = Uri::parse(text);
             assert!(matches!(&refused, Err(Error::BadUri { uri, .. }) if uri == text), "{text}");
         }

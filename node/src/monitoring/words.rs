@@ -1,4 +1,4 @@
-//! Human-readable durations, sizes and counts, shared by the command line and the status page.
+//! Human-readable durations, sizes and counts, shared by the command line, the HTTP API and the status page.
 
 use std::time::Duration;
 
@@ -8,9 +8,40 @@ pub const MOVED: &str = "moved: ";
 /// The prefix of an empty node's reason for refusing calls.
 pub const WAITING_TO_JOIN: &str = "waiting to join a cluster: ";
 
+/// The units of a duration and their lengths in milliseconds, longest first.
+const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+
 /// The display name of a node id.
 pub fn node_name(id: u64) -> String {
     format!("n{id}")
+}
+
+/// Parses one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`. Rounds up to milliseconds, so that only zero
+/// is zero. A bare number is refused, because it could mean seconds or milliseconds.
+pub fn parse_duration(mut text: &str) -> Option<Duration> {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    // One pass over the units, so each must be shorter than the one before.
+    let (mut units, mut sum) = (DURATION_UNITS.into_iter(), 0_u128);
+    loop {
+        let (number, rest) = text.split_at(text.find(|c| !is_of_number(c))?);
+        let (unit, rest) = rest.split_at(rest.find(is_of_number).unwrap_or(rest.len()));
+        let (_, unit_ms) = units.find(|(name, _)| *name == unit)?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        sum = sum.checked_add(digits.checked_mul(unit_ms.into())?.div_ceil(divisor))?;
+        if rest.is_empty() {
+            return sum.try_into().ok().map(Duration::from_millis);
+        }
+        text = rest;
+    }
+}
+
+/// Writes milliseconds as [`parse_duration`] reads them, in the longest unit that gives a whole number.
+pub fn spell_millis(millis: u64) -> String {
+    let fits = |(_, ms): &(&str, u64)| millis >= *ms && millis.is_multiple_of(*ms);
+    let (unit, ms) = DURATION_UNITS.into_iter().find(fits).unwrap_or(("s", 1000));
+    format!("{}{unit}", millis / ms)
 }
 
 /// A human-readable duration with about two significant digits.
@@ -112,6 +143,26 @@ pub(crate) fn link_error(from: u64, to: u64, error: &str) -> String {
 mod tests {
     //! Tests the formatting of numbers.
     use super::*;
+
+    #[test]
+    fn durations_need_a_unit() {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("10s", 10_000),
+            ("2m", 120_000),
+            ("1h0m0s", 3_600_000),
+            ("1h30m1.5s", 5_401_500),
+            ("0.0001s", 1),
+            ("18446744073709551615ms", u64::MAX),
+        ] {
+            assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
+        }
+        let malformed = ["10", "s", "", "-1s", "1.5.0s", ".s", "1h30", "1s1h", "1s1s", "10 s"];
+        for wrong in malformed.into_iter().chain(["18446744073709551616ms", "99999999999999999h"]) {
+            assert_eq!(parse_duration(wrong), None, "{wrong}");
+        }
+        assert_eq!([0, 500, 60_000, 86_400_000].map(spell_millis), ["0s", "500ms", "1m", "24h"]);
+    }
 
     #[test]
     fn durations_read_well() {

@@ -5,14 +5,16 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import urllib.request
+from decimal import Decimal
 from typing import Any
 
 import schemathesis
 
-DURATION = re.compile(r"([0-9]{1,20})(ms|s|m|h)")
+DURATION_PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ms|s|m|h)")
 MILLIS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
 # Without the proxies of the environment.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -28,8 +30,9 @@ def revision() -> str:
 
 def is_within(value: object, least_ms: int, most_ms: int) -> bool:
     """Whether a parameter is a duration within these bounds."""
-    found = DURATION.fullmatch(str(value))
-    return found is not None and least_ms <= int(found[1]) * MILLIS[found[2]] <= most_ms
+    parts = DURATION_PART.findall(str(value))
+    millis = sum(math.ceil(Decimal(number) * MILLIS[unit]) for number, unit in parts)
+    return bool(parts) and not DURATION_PART.sub("", str(value)) and least_ms <= millis <= most_ms
 
 
 def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:

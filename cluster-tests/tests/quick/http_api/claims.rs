@@ -95,7 +95,8 @@ async fn start() -> anyhow::Result<(Cluster, Caller)> {
 async fn masters_take_turns_and_may_repeat_each_request() -> anyhow::Result<()> {
     let (cluster, caller) = start().await?;
     let [a, b, c] = ["a", "b", "c"].map(|master| Turn::new(&caller, "git", master));
-    let fence = a.take("ttl=1h")?.fence()?;
+    // Go prints an hour like this.
+    let fence = a.take("ttl=1h0m0s")?.fence()?;
     for repeat in [a.take("ttl=2h")?, a.renew(fence)?] {
         let mut grant = repeat.json()?;
         grant.as_object_mut().and_then(|it| it.remove("revision")).context("a revision")?;

@@ -8,15 +8,15 @@ use std::ops::RangeInclusive;
 use holdfast_machine::grouped;
 use holdfast_machine::limits::NAME_BYTES_MAX;
 use holdfast_proto::stray;
+use holdfast_proto::text::percent_decode;
 
 use super::error::{Error, Result};
 use crate::grpc::access::rules::quoted;
+use crate::monitoring::words::{self, parse_duration, spell_millis};
 
 /// The parameter names that a route accepts, in groups.
 pub(super) type Known = &'static [&'static [&'static str]];
 
-/// Duration units with their lengths in milliseconds, largest first.
-const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 const ENCODE: &str = "percent-encode names as UTF-8; curl does that with --url-query NAME=VALUE";
 
 /// A parsed query. Every parameter is known, occurs once, and has a value.
@@ -90,11 +90,10 @@ impl Query {
     /// Parses a duration that has a unit, and returns it in milliseconds.
     pub(super) fn millis(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
         let Some(text) = self.text(name) else { return Ok(None) };
-        let read = |(unit, ms): (&str, u64)| digits(text.strip_suffix(unit)?)?.checked_mul(ms);
-        let millis = UNITS.into_iter().find_map(read).filter(|millis| range.contains(millis));
+        let millis = parse_duration(text).map(words::millis).filter(|ms| range.contains(ms));
         millis.map(Some).ok_or_else(|| {
-            let (min, max) = (spell(*range.start()), spell(*range.end()));
-            let help = format!("use a whole number with ms, s, m or h, from {min} to {max}");
+            let (min, max) = (spell_millis(*range.start()), spell_millis(*range.end()));
+            let help = format!("use a number with ms, s, m or h, from {min} to {max}");
             wrong(name, text, &help)
         })
     }
@@ -135,23 +134,8 @@ fn wrong(name: &str, text: &str, help: &str) -> Error {
     Error::bad_request(format!("{name} cannot be {}", quoted(text)), help)
 }
 
-fn spell(millis: u64) -> String {
-    let fits = |(_, ms): &(&str, u64)| millis >= *ms && millis.is_multiple_of(*ms);
-    let (unit, ms) = UNITS.into_iter().find(fits).unwrap_or(("s", 1000));
-    format!("{}{unit}", millis / ms)
-}
-
 fn decode(text: &str) -> Option<String> {
-    let (mut decoded, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
-    while let Some(byte) = rest.next() {
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        decoded.push(match byte {
-            b'+' => b' ',
-            b'%' => u8::try_from(digit()? * 16 + digit()?).ok()?,
-            _ => byte,
-        });
-    }
-    String::from_utf8(decoded).ok()
+    percent_decode(&text.replace('+', " "))
 }
 
 #[cfg(test)]
@@ -193,10 +177,11 @@ mod tests {
         let millis = |text| a(text).millis("a", 500..=3_600_000).ok().flatten();
         let read = ["500ms", "2s", "60m", "1h"].map(millis);
         assert_eq!(read, [500, 2000, 3_600_000, 3_600_000].map(Some));
-        for bad in ["499ms", "3600001ms", "30", "1.5s", "-1s", "%2B1s", "s", "9999999999999999h"] {
+        assert_eq!(["1m30s", "1.5s", "1m0s"].map(millis), [90_000, 1500, 60_000].map(Some));
+        for bad in ["499ms", "3600001ms", "30", "1h0m1s", "-1s", "%2B1s", "s", "9999999999999999h"]
+        {
             assert_eq!(millis(bad), None, "{bad}");
         }
-        assert_eq!([0, 500, 60_000, 86_400_000].map(spell), ["0s", "500ms", "1m", "24h"]);
         assert!(a("18446744073709551615").any_number("a").is_ok());
         assert!(a("18446744073709551616").any_number("a").is_err() && a("1").flag("a").is_err());
         assert!(a(&"x".repeat(1024)).name("a").is_ok() && a(&"x".repeat(1025)).name("a").is_err());
