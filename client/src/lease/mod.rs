@@ -7,7 +7,8 @@
 //!   `exit` makes the last call when a runtime shuts down.
 //! - A claim: `held_claim` is the handle, `audit` notices a move, and `release` frees the claim.
 //!   `move_listener` lets a move wait for the owner.
-//! - `standby` is a whole master, which opens leases and holds claims by itself.
+//! - `standby` is a whole master, which opens leases and holds claims by itself. `stop_schedule` says when its work
+//!   starts and stops.
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
 //! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
 
@@ -30,6 +31,8 @@ mod queue;
 mod release;
 mod renewal;
 mod standby;
+#[doc(hidden)]
+pub mod stop_schedule;
 
 pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use expiry::Loss;

@@ -8,11 +8,12 @@ use std::os::fd::AsFd as _;
 use std::pin::pin;
 use std::time::Duration;
 
+use holdfast_client::stop_schedule::{self, TAKEN_NOTICE};
 use holdfast_client::{BootTime, Error, MoveListener};
 use tokio::time::{sleep, timeout};
 
 use super::check::Check;
-use super::ending::{Phase, Rules, now};
+use super::ending::{KILL_BEFORE, Phase, Rules, now};
 use super::guard::{GuardArgs, TICK};
 use super::handle::{Guard, Variable};
 use super::news::{News, Report, Summary};
@@ -22,18 +23,11 @@ use super::wait::LEAVE_MAX;
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::words::human;
 
-/// Divisor for the time between SIGTERM and SIGKILL. It divides the grace period if one is set, and otherwise the ttl.
-const NOTICE_PART: u32 = 5;
 /// The grace period divided by this number is a safety margin: we assume that the grant expires that much earlier. A
 /// grace period is at least 500 ms, so this margin always exceeds the lease's own margin (1 % plus 10 ms).
 const GRACE_MARGIN_PART: u32 = 20;
-/// The longest time between SIGTERM and SIGKILL when a claim was taken away. The next command already runs, but
-/// `docker run` and `sudo` can relay only SIGTERM.
-const TAKEN_NOTICE_MAX: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL after a failed check.
 const CHECK_NOTICE: Duration = Duration::from_secs(10);
-/// The command is killed a fifth of a move's wait before its end, but at most this long. That leaves time to release.
-const MOVE_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 /// Something that this process holds for as long as it renews it.
 pub(crate) trait Grant {
@@ -93,9 +87,9 @@ impl Timing {
 
     /// Waits until the lease has enough time left to start the command. Returns false if the grant is lost.
     pub(crate) async fn can_start(self, held: &impl Grant) -> bool {
-        // After an outage, the grant may come while the lease's renewal is still overdue.
         while held.is_live() {
-            if Phase::at(now(), held.lost_at().since_boot(), self.notice() * 2) == Phase::Run {
+            let left = held.lost_at().since_boot().saturating_sub(now() + KILL_BEFORE);
+            if stop_schedule::may_start(left, self.notice()) {
                 return true;
             }
             sleep(TICK).await;
@@ -103,8 +97,9 @@ impl Timing {
         false
     }
 
+    /// The time between SIGTERM and SIGKILL when the grant expires.
     fn notice(self) -> Duration {
-        self.grace.unwrap_or(self.ttl) / NOTICE_PART
+        stop_schedule::notice(self.ttl, self.grace.unwrap_or_default())
     }
 }
 
@@ -243,7 +238,7 @@ impl Job<'_> {
             }
             if let Some(deadline) = held.moves().and_then(MoveListener::deadline) {
                 let deadline = deadline.since_boot();
-                let margin = (deadline.saturating_sub(now()) / NOTICE_PART).min(MOVE_MARGIN_MAX);
+                let margin = stop_schedule::margin(deadline.saturating_sub(now()));
                 self.order(stop, &mut guard, deadline - margin, self.moved());
             }
             // The last deadline that we sent to the guard tells us whether the guard is already stopping the command.
@@ -291,7 +286,8 @@ impl Job<'_> {
         let (now, lost_at) = (now(), held.lost_at().since_boot());
         if !held.is_live() {
             // At most one notice, so that the guard sends SIGTERM at once, and no earlier deadline is extended.
-            let notice = self.timing.notice().min(TAKEN_NOTICE_MAX);
+            // The next command already runs, but `docker run` and `sudo` can relay only SIGTERM.
+            let notice = self.timing.notice().min(TAKEN_NOTICE);
             return if matches!(self.rules, Rules::Lock | Rules::Close) {
                 now
             } else {

@@ -27,6 +27,7 @@ use crate::lease::held_claim::HeldClaim;
 use crate::lease::holder::{LeaseHolder, Opened};
 use crate::lease::move_listener::MoveListener;
 use crate::lease::renewal::{Held, is_passing};
+use crate::lease::stop_schedule::{self, may_start};
 
 /// Pause before the cluster is asked again, after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -34,8 +35,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(20);
 /// Timeout for closing a lease. Without an answer, the lease ends after its ttl.
 pub(super) const LEAVE_MAX: Duration = Duration::from_secs(1);
-/// Work gets this fraction of the ttl to stop, or of the grace period if there is one.
-const NOTICE_PART: u32 = 5;
 
 /// A master that wants one change source.
 #[derive(Debug)]
@@ -174,12 +173,7 @@ impl Candidate {
 
     /// How long before the end of its lease the work is asked to stop.
     pub(super) fn notice(&self) -> Duration {
-        self.span() / NOTICE_PART
-    }
-
-    /// How long the lease lasts in an outage.
-    pub(super) fn span(&self) -> Duration {
-        if self.grace.is_zero() { self.ttl } else { self.grace }
+        stop_schedule::notice(self.ttl, self.grace)
     }
 
     /// The last lease, if the cluster may still have it. In a new cluster, its id may be that of another's lease.
@@ -214,8 +208,7 @@ impl Candidate {
                 () = patience.over(Obstacle::Owner(&owner)) => {}
             }
         };
-        // After an outage, the grant may come while the lease's renewal is still overdue.
-        while claim.is_live() && lease.lost_at().since(BootTime::now()) <= self.notice() * 2 {
+        while claim.is_live() && !may_start(lease.lost_at().since(BootTime::now()), self.notice()) {
             sleep(TICK).await;
         }
         claim.check()?;

@@ -23,13 +23,8 @@ use crate::api::{Fence, State, TurnEnd};
 use crate::base::{BootTime, WRITE_TIMEOUT_MAX, locked};
 use crate::engine::Client;
 use crate::lease::expiry::Loss;
+use crate::lease::stop_schedule::{TAKEN_NOTICE, margin, span};
 
-/// The work is cut off when this fraction of its time to stop is left, which leaves time to release.
-const MARGIN_PART: u32 = 5;
-/// The longest such margin.
-const MARGIN_MAX: Duration = Duration::from_millis(500);
-/// If a claim is taken without notice, its work is overdue after this time.
-const TAKEN_NOTICE: Duration = Duration::from_secs(1);
 /// The runtime gets this long to drop work that was cut off late, before the work is reported as blocking.
 const DROP_TIME: Duration = Duration::from_millis(100);
 /// Work that waits with `select!` or a timeout gets this long to notice a request to stop, before its waits fail.
@@ -233,7 +228,7 @@ impl Clock {
         let moved = owned.moves.deadline().map(|at| (at, "the change source is being moved"));
         let (deadline, reason) = expiry.into_iter().chain(moved).min()?;
         let left = deadline.since(now);
-        Some((End { cut_at: now + (left - MARGIN_MAX.min(left / MARGIN_PART)), deadline }, reason))
+        Some((End { cut_at: now + (left - margin(left)), deadline }, reason))
     }
 
     fn ask(&self, reason: &str) {
@@ -263,7 +258,7 @@ impl Clock {
 
 /// The candidate's notice, or a longer one if a write of the work could otherwise time out first in an outage.
 fn notice(candidate: &Candidate) -> Duration {
-    candidate.notice().max(candidate.span().saturating_sub(WRITE_TIMEOUT_MAX))
+    candidate.notice().max(span(candidate.ttl, candidate.grace).saturating_sub(WRITE_TIMEOUT_MAX))
 }
 
 #[cfg(test)]
