@@ -32,15 +32,15 @@ const EXPIRY_STEP_MS: u64 = 60_000;
 /// One log entry removes at most this many expired write results. That is more results than one entry can add.
 const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
 
-/// Outcomes by [`Place`].
-const OUTCOMES: Table<Place, Record> = Table::new(0x14, "key");
+/// Outcomes by [`OutcomeKey`].
+const OUTCOMES: Table<OutcomeKey, Record> = Table::new(0x14, "key");
 /// Outcomes by the time at which they expire.
 const EXPIRIES: Table<(u64, u8, u64, u64), ()> = Table::new(0x15, "key expiry");
 /// The number of caller-provided keys by credential. A credential without keys has no row.
 const COUNTS: Table<u64, u64> = Table::new(0x16, "key count");
 
 /// The row key of an outcome: either ([`NAMED`], credential, hash) or ([`NUMBERED`], 0, sender).
-type Place = (u8, u64, u64);
+type OutcomeKey = (u8, u64, u64);
 const NAMED: u8 = 1;
 const NUMBERED: u8 = 2;
 
@@ -90,7 +90,7 @@ impl Value for Record {
     type At<'a> = Record;
 }
 
-fn place(key: Key, owner: Option<u64>) -> Place {
+fn outcome_key(key: Key, owner: Option<u64>) -> OutcomeKey {
     match key {
         Key::Named { hash, .. } => (NAMED, owner.unwrap_or(0), hash),
         Key::Numbered { sender, .. } => (NUMBERED, 0, sender),
@@ -103,8 +103,8 @@ pub(crate) fn look_up(
     key: Key,
     owner: Option<u64>,
 ) -> Result<Option<Stored>, Stop> {
-    let (kind, credential, _) = place(key, owner);
-    match (OUTCOMES.get(view, place(key, owner))?, key) {
+    let (kind, credential, _) = outcome_key(key, owner);
+    match (OUTCOMES.get(view, outcome_key(key, owner))?, key) {
         (Some(record), _) if record.key == key => return Ok(Some(record.stored)),
         (Some(_), Key::Named { .. }) => return Err(Refusal::KeyReused.into()),
         (Some(Record { key: Key::Numbered { seq: last, .. }, .. }), Key::Numbered { seq, .. })
@@ -132,17 +132,17 @@ pub(crate) fn remember(
     owner: Option<u64>,
     stored: Stored,
 ) -> Result<(), Fault> {
-    let place @ (kind, credential, id) = place(key, owner);
+    let row @ (kind, credential, id) = outcome_key(key, owner);
     if kind == NAMED {
         let count = count(txn.view(), credential)? + 1;
         COUNTS.put(txn, credential, &count)?;
-    } else if let Some(earlier) = OUTCOMES.get(txn.view(), place)? {
+    } else if let Some(earlier) = OUTCOMES.get(txn.view(), row)? {
         EXPIRIES.delete(txn, (earlier.expires_ms, kind, credential, id));
     }
     let steps = txn.clock_ms.saturating_add(KEY_KEPT_MS).div_ceil(EXPIRY_STEP_MS);
     let expires_ms = steps.saturating_mul(EXPIRY_STEP_MS);
     EXPIRIES.put(txn, (expires_ms, kind, credential, id), &())?;
-    OUTCOMES.put(txn, place, &Record { key, expires_ms, stored })
+    OUTCOMES.put(txn, row, &Record { key, expires_ms, stored })
 }
 
 fn count(view: View<'_>, credential: u64) -> Result<u64, Fault> {

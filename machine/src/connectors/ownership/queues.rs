@@ -46,7 +46,7 @@ pub(crate) const SOURCES: Queues<i64> = Queues {
 /// The queues for one kind of resource. A key of type `K` identifies a resource within a namespace.
 pub(crate) struct Queues<K> {
     /// The waiting leases, keyed by namespace, resource and ticket. Tickets give the order within a queue.
-    pub(crate) places: Table<(String, K, u64), Place>,
+    pub(crate) places: Table<(String, K, u64), QueueRow>,
     /// Each waiter's ticket (its sort key in the queue), keyed by lease id and resource.
     pub(crate) tickets: Table<(u64, K), u64>,
     /// Resources that are free and have waiters.
@@ -57,13 +57,13 @@ pub(crate) struct Queues<K> {
 
 /// One waiter's row in a queue. Only a move changes it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct QueueRow {
     pub(crate) lease: u64,
 }
 
-impl Value for Place {
+impl Value for QueueRow {
     const VERSION: u8 = 1;
-    type At<'a> = Place;
+    type At<'a> = QueueRow;
 }
 
 impl<K> Queues<K>
@@ -110,7 +110,7 @@ where
         let ticket = (since..txn.revision)
             .find(|ticket| !self.places.contains(txn.view(), (namespace, thing, *ticket)))
             .unwrap_or(txn.revision);
-        self.places.put(txn, (namespace, thing, ticket), &Place { lease })?;
+        self.places.put(txn, (namespace, thing, ticket), &QueueRow { lease })?;
         self.tickets.put(txn, (lease, thing), &ticket)?;
         Ok(ticket)
     }
@@ -127,7 +127,7 @@ where
             self.places.scan(txn.view(), (namespace, thing)).collect::<Result<_, _>>()?;
         let mut next = lease;
         for ((_, _, ticket), displaced) in places {
-            self.places.put(txn, (namespace, thing, ticket), &Place { lease: next })?;
+            self.places.put(txn, (namespace, thing, ticket), &QueueRow { lease: next })?;
             self.tickets.put(txn, (next, thing), &ticket)?;
             if displaced.lease == lease {
                 break;
@@ -288,7 +288,7 @@ where
     ) -> Result<Vec<u64>, Fault> {
         let mut waiting = Vec::new();
         for row in self.places.scan(view, (namespace, thing)) {
-            let (_, Place { lease }) = row?;
+            let (_, QueueRow { lease }) = row?;
             if leases::is_live(view, namespace, lease)? {
                 waiting.push(lease);
             }
@@ -319,7 +319,7 @@ where
     ) -> Result<(), Fault> {
         let mut places = 0;
         for row in self.places.scan_all(view) {
-            let ((namespace, thing, ticket), Place { lease }) = row?;
+            let ((namespace, thing, ticket), QueueRow { lease }) = row?;
             places += 1;
             if self.tickets.get(view, (lease, &thing))? != Some(ticket) {
                 broken.push(format!("lease {lease} does not know that it waits for {thing:?}"));

@@ -38,7 +38,7 @@ use crate::base::{Bytes, removing};
 use crate::connectors::values;
 
 /// The callers that create or wait to create a value, keyed by namespace, object, item name and token.
-const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
+const QUEUES: Table<(String, i64, String, u64), CreatorRow> = Table::new(0x23, "creation place");
 /// An expiry index of queued callers. The key is (deadline, token), and the value is the item to be created.
 const DEADLINES: Table<(u64, u64), Subject> = Table::new(0x24, "creation deadline");
 /// The current creator's token, keyed by namespace, object and name.
@@ -46,7 +46,7 @@ const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 
 /// One caller's row in the queue for creating a value.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Place {
+struct CreatorRow {
     /// How long the caller's right to create lasts without a renewal. Never changes.
     ttl_ms: u64,
     /// The cluster time at which the caller is dropped from the queue. This deadline is reset when the caller gets the
@@ -54,9 +54,9 @@ struct Place {
     deadline_ms: u64,
 }
 
-impl Value for Place {
+impl Value for CreatorRow {
     const VERSION: u8 = 1;
-    type At<'a> = Place;
+    type At<'a> = CreatorRow;
 }
 
 /// The item whose value a queued caller wants to create. Never changes.
@@ -282,7 +282,7 @@ fn ask(txn: &mut Txn<'_>, item: Item<'_>, ttl_ms: u64, wait_ms: u64) -> Result<R
     }
     let token = txn.revision;
     let deadline_ms = txn.clock_ms.saturating_add(if ahead == 0 { ttl_ms } else { wait_ms });
-    put(txn, item, token, Place { ttl_ms, deadline_ms })?;
+    put(txn, item, token, CreatorRow { ttl_ms, deadline_ms })?;
     Owned::Creation.inherit(txn, token)?;
     if ahead > 0 {
         return Ok(Reply::Waiting { token, ahead });
@@ -341,26 +341,26 @@ fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
 }
 
 /// Restarts the ttl of the caller that may create the value: its deadline becomes one ttl from now.
-fn give(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<(), Fault> {
+fn give(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: CreatorRow) -> Result<(), Fault> {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     let deadline_ms = txn.clock_ms.saturating_add(place.ttl_ms);
-    put(txn, item, token, Place { deadline_ms, ..place })
+    put(txn, item, token, CreatorRow { deadline_ms, ..place })
 }
 
-fn put(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<(), Fault> {
+fn put(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: CreatorRow) -> Result<(), Fault> {
     let (namespace, object, name) = item;
     let subject = Subject { namespace: namespace.to_owned(), object, name: name.to_owned() };
     DEADLINES.put(txn, (place.deadline_ms, token), &subject)?;
     QUEUES.put(txn, (namespace, object, name, token), &place)
 }
 
-fn remove(txn: &mut Txn<'_>, (namespace, object, name): Item<'_>, token: u64, place: Place) {
+fn remove(txn: &mut Txn<'_>, (namespace, object, name): Item<'_>, token: u64, place: CreatorRow) {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     QUEUES.delete(txn, (namespace, object, name, token));
     Owned::Creation.forget(txn, token);
 }
 
-fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, Place)>, Fault> {
+fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, CreatorRow)>, Fault> {
     let first = QUEUES.scan(view, item).next().transpose()?;
     Ok(first.map(|((_, _, _, token), place)| (token, place)))
 }
