@@ -23,6 +23,7 @@ from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
+from holdfast._standby import stop_schedule
 from holdfast._standby.moves import MoveListener
 from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown
 from holdfast.state import State
@@ -38,17 +39,13 @@ log = logging.getLogger("holdfast")
 
 T = TypeVar("T")
 
-_MARGIN_MAX = 0.5
-"""Longest time from the cut-off to the deadline, in seconds. Cancelled work unwinds in it."""
-_TAKEN_NOTICE = 1.0
-"""How long work may unwind if its claim is taken without warning, in seconds."""
 _EXPIRED_NOTICE = 0.1
-"""The same if the lease has expired while the process was suspended."""
+"""How long work may unwind if its lease expired while the process was suspended, in seconds."""
 
 
 def notice_of(lease: LeaseHolder) -> float:
     """How long before the end of a lease its work is asked to stop, in seconds."""
-    return (lease.grace or lease.lease.ttl) / 5
+    return stop_schedule.notice(lease.lease.ttl, lease.grace)
 
 
 class Turn:
@@ -117,7 +114,7 @@ class Turn:
         claim, lease = self.claim, self.claim.lease
         await self.moves.confirm()
         # After an outage, the grant may come while the lease still waits for an answer.
-        while claim.is_live and lease.life.remaining() < 2 * self._notice:
+        while claim.is_live and not stop_schedule.may_start(lease.life.remaining(), self._notice):
             await task.any_of(lease.renewals.changed, claim.life.lost, seconds=self._notice)
         self._pending.append(task.spawn(self.moves.listen()))
         self.asked.waiter().add_done_callback(self._note_request)
@@ -150,7 +147,7 @@ class Turn:
         if deadline < self._deadline and not self._is_over:
             self._deadline = deadline
             left = deadline - boottime.now()
-            margin = min(left / 5, _MARGIN_MAX)
+            margin = stop_schedule.margin(left)
             later = loop.here().call_later
             self._pending.append(later(left - margin, self.cut_off))
             # A little early, so that `on_overdue` can end the process in time.
@@ -161,7 +158,7 @@ class Turn:
             log.info("master %s stops its work: %s", self._master, why.result())
 
     def _note_loss(self, loss: Future[Loss]) -> None:
-        notice = _EXPIRED_NOTICE if loss.result() == Loss.EXPIRED else _TAKEN_NOTICE
+        notice = _EXPIRED_NOTICE if loss.result() == Loss.EXPIRED else stop_schedule.TAKEN_NOTICE
         self._end_by("the change source is lost", boottime.now() + notice)
         self.cut_off()
 
