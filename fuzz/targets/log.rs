@@ -21,7 +21,7 @@ const MARKER: &str = "raft-log/synced";
 /// The file `CURRENT` of a data directory that has a log.
 static CURRENT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    LogStore::open(&open(temp.path()), 0).expect("a new log opens");
+    LogStore::open(&open(temp.path())).expect("a new log opens");
     fs::read(temp.path().join("CURRENT")).expect("the log has created it")
 });
 
@@ -32,7 +32,7 @@ fn seeds() -> Result<Vec<Vec<u8>>> {
     let done = || -> Done { Box::new(|outcome| outcome.expect("the write is valid")) };
     let (dir, mut files, mut seeds) = (open(temp.path()), Vec::new(), Vec::new());
     for number in 1..FILES_MAX {
-        let (log, start) = LogStore::open(&dir, 0)?;
+        let (log, start) = LogStore::open(&dir)?;
         let next = start.last_index.map_or(1, |last| last + 1);
         log.append((next..).zip(entries.clone()).collect(), done());
         log.truncate_from(next + number, done());
@@ -57,7 +57,7 @@ fn run(input: &[u8]) -> Result<()> {
     write(temp.path(), &parts(input)).expect("the disk has space");
     let dir = open(temp.path());
     salvage_log(&dir, 2).expect("salvage reads any damage");
-    let (log, _) = LogStore::open(&dir, 0)?;
+    let (log, _) = LogStore::open(&dir)?;
     for (index, entry) in log.read(0..u64::MAX, u64::MAX)? {
         read_log_entry(index, &entry)?;
     }

@@ -65,9 +65,6 @@ pub use base::thousands::grouped;
 pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
 pub use base::{Bytes, digest, level, limits, owners};
 pub use connectors::ownership::{changesources, locks, masters, moves};
-/// The old name of [`values`], for programs written against release 0.1.0.
-#[doc(hidden)]
-pub use connectors::values as state;
 pub use connectors::values::creators;
 pub use connectors::values::edit::Edit;
 pub use connectors::*;

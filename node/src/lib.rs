@@ -90,9 +90,6 @@ mod store {
 #[cfg(not(feature = "sim"))]
 pub use monitoring::{diagnosis, namespaces, schema};
 pub use monitoring::{plugin, words};
-#[cfg(not(feature = "sim"))]
-#[doc(hidden)]
-pub use recovery as rescue;
 pub use runtime::process;
 #[cfg(not(feature = "sim"))]
 pub use security::certificates::new_authority;

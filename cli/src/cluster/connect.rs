@@ -199,6 +199,8 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
             .help("check --namespace, or use another credential; holdfast clients list shows their roles"),
         "FOREIGN_USER" => Failure::new(Code::ForeignUser, message)
             .help("run the command as the node's user, or start your own cluster: holdfast up --base-port 0"),
+        "OLD_RELEASE" => Failure::new(Code::OldRelease, message)
+            .help("nothing was changed; until the upgrade, use the command of the nodes' release"),
         "FAULT" => Failure::new(Code::NodeFault, message)
             .help("that node has stopped or will; read its log, and ask another node"),
         _ => by_status(status, message),

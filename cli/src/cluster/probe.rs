@@ -228,12 +228,8 @@ impl Probe {
             Question::Status => {
                 Reply::Status(Box::new(self.take_in(cluster.status(&endpoint).await, began)))
             }
-            Question::Health => Reply::Health(match cluster.health(&endpoint).await {
-                Ok(health) => Some(health),
-                Err(Error::Refused { code: Code::Unimplemented, .. }) => Some(Default::default()),
-                // Ignore the error, because the status request to the same node reports it.
-                Err(_) => None,
-            }),
+            // Ignore an error, because the status request to the same node reports it.
+            Question::Health => Reply::Health(cluster.health(&endpoint).await.ok()),
         };
         ((question, endpoint), began, reply)
     }

@@ -238,7 +238,7 @@ async fn forget(connection: &Connection, name: Option<&str>, output: Output) -> 
 /// Removes a master, and then the object with the plug-in's records of it.
 async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
     let (id, removal) = (find(connection, name).await?.id, connection.client.removal());
-    remove::call(connection, removal.remove_master(id)).await?;
+    connection.call(removal.remove_master(id)).await?;
     let state = connection.client.state();
     let records = async {
         match state.find_object_id(name, MASTER_CLASS).await? {

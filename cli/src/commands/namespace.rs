@@ -13,7 +13,6 @@ use holdfast_node::schema;
 use holdfast_node::words::size;
 use serde_json::json;
 
-use super::remove;
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, Table, one_line, shell};
 
@@ -86,7 +85,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
 /// Shows what would go, asks, begins the removal, and waits for its end.
 async fn remove(connection: &Connection, name: &str, yes: bool, output: Output) -> Outcome<Exit> {
     let cluster = connection.client.cluster();
-    let found = remove::call(connection, cluster.namespace(name)).await?.ok_or_else(|| {
+    let found = connection.call(cluster.namespace(name)).await?.ok_or_else(|| {
         Failure::new(Code::Absent, format!("namespace {name} stores nothing that you may read"))
             .help("list them: holdfast namespace list")
     })?;
@@ -99,7 +98,7 @@ async fn remove(connection: &Connection, name: &str, yes: bool, output: Output) 
     }
     // A removal that an earlier command began may end at any moment. A second one would then remove new data unasked.
     let mut is_complete = !found.is_being_removed
-        && remove::call(connection, connection.client.removal().remove_namespace(name)).await?;
+        && connection.call(connection.client.removal().remove_namespace(name)).await?;
     let progress = Progress::start(output, "removing; the cluster goes on if you interrupt this");
     while !is_complete {
         tokio::time::sleep(LOOK_EVERY).await;

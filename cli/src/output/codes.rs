@@ -143,6 +143,7 @@ codes! {
     QuorumAtRisk "quorum-at-risk" Refused,
     IdUsedBefore "id-used-before" Refused,
     JoinFailed "join-failed" Refused,
+    OldRelease "old-release" Refused,
     Removed "removed" Refused,
     Compacted "compacted" Refused,
     LimitReached "limit-reached" Refused,

@@ -172,16 +172,12 @@ impl ChangeSources {
         Ok(self.read(change_source, true).await?.line.map(|queue| queue.lease_ids))
     }
 
-    /// Whether a lease owns a change source or waits for it, in one state. `None` if the node reports no queue.
-    pub(crate) async fn is_wanted_by(
-        &self,
-        change_source: i64,
-        lease: u64,
-    ) -> Result<Option<bool>, Error> {
+    /// Whether a lease owns a change source or waits for it, in one state.
+    pub(crate) async fn is_wanted_by(&self, change_source: i64, lease: u64) -> Result<bool, Error> {
         let found = self.read(change_source, true).await?;
         let owner = found.changesource.and_then(|source| source.claimant);
         let is_owner = owner.is_some_and(|owner| owner.lease_id == lease);
-        Ok(found.line.map(|queue| is_owner || queue.lease_ids.contains(&lease)))
+        Ok(is_owner || found.line.is_some_and(|queue| queue.lease_ids.contains(&lease)))
     }
 
     /// Lists the change sources of the namespace, ordered by id. `active` selects only owned (true) or only free

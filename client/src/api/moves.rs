@@ -44,8 +44,7 @@ impl ChangeSources {
     /// nothing, if the lease does not wait for the change source.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `wait` exceeds 24 hours, and as
-    /// `UPGRADE_PENDING` or `UNIMPLEMENTED` while a node runs a release up to 0.8.0.
+    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `wait` exceeds 24 hours.
     pub async fn begin_move(
         &self,
         change_source: i64,
@@ -82,12 +81,7 @@ impl ChangeSources {
             lease_id,
             token: owner.token,
         };
-        match self.client.read(request).await {
-            Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
-                Ok(false)
-            }
-            found => Ok(found?.stage() == proto::MoveStage::Stopping),
-        }
+        Ok(self.client.read(request).await?.stage() == proto::MoveStage::Stopping)
     }
 }
 

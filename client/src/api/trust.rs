@@ -68,7 +68,7 @@ impl Trust {
     /// Adds a new token to a credential. Sessions and leases opened with an older token also work with the new one.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL`.
     pub async fn rotate(&self, name: &str, token: &Token) -> Result<(), Error> {
         let (name, token_hash) = (name.to_owned(), token.hash().to_vec());
         self.client.administer(proto::RotateCredentialRequest { name, token_hash }).await.map(drop)

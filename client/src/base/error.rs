@@ -255,7 +255,7 @@ impl From<&proto::ResponseHeader> for Header {
     }
 }
 
-pub(crate) fn is_lost_session(reason: &str) -> bool {
+fn is_lost_session(reason: &str) -> bool {
     matches!(reason, "SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ")
 }
 

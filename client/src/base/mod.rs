@@ -16,7 +16,6 @@ pub use config::ClientConfig;
 pub(crate) use config::{ATTEMPT_TIMEOUT, CALL_TIMEOUT_MAX, WRITE_TIMEOUT_MAX};
 pub(crate) use deadline::Deadline;
 pub(crate) use errand::Errand;
-pub(crate) use error::is_lost_session;
 pub use error::{Applied, Attempt, Cause, Error, Header};
 pub(crate) use locked::locked;
 pub(crate) use millis::millis;

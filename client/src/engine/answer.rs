@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
-use crate::base::{Error, Header, is_lost_session};
+use crate::base::{Error, Header};
 
 /// The `domain` of every `ErrorInfo` that a Holdfast node attaches.
 const DOMAIN: &str = "holdfast";
@@ -78,12 +78,11 @@ impl Answer {
         if !is_definite {
             return Answer::Unknown { reason: Some(info.reason), message, header };
         }
-        let said = info.metadata.get("reach").map(String::as_str);
-        let reach = match said.unwrap_or_else(|| unsaid_reach(&info.reason, status.code())) {
-            "node" => return Answer::Elsewhere { reason: info.reason, message, header },
-            "request" => Reach::Request,
-            "outcome" => Reach::Outcome,
-            "forgotten" => Reach::Forgotten,
+        let reach = match info.metadata.get("reach").map(String::as_str) {
+            Some("node") => return Answer::Elsewhere { reason: info.reason, message, header },
+            Some("request") => Reach::Request,
+            Some("outcome") => Reach::Outcome,
+            Some("forgotten") => Reach::Forgotten,
             _ => Reach::Copy,
         };
         let fields = info.metadata.into_iter().filter(|(name, _)| !is_header_field(name)).collect();
@@ -147,16 +146,6 @@ impl Answer {
         // A gRPC timeout appears as one of these two codes, whether the client or the server noticed it.
         let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
         Answer::unknown(if is_late { SILENCE.to_owned() } else { deepest_cause(status) })
-    }
-}
-
-/// Makes a safe guess at which attempts a refusal applies to (its `Reach`). Older nodes do not report this.
-fn unsaid_reach(reason: &str, code: Code) -> &'static str {
-    match (reason, code) {
-        ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
-        _ if is_lost_session(reason) => "forgotten",
-        (_, Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition) => "outcome",
-        _ => "copy",
     }
 }
 

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tonic::Code;
 
 use super::call;
 use super::cluster_id::ClusterId;
@@ -36,6 +37,8 @@ use crate::base::{BootTime, Cause, Deadline, Error, locked, millis};
 
 /// Maximum number of writes that may await their outcome in one session. The cluster refuses more.
 pub(crate) const UNDECIDED_MAX: u64 = 256;
+/// Only a cluster of release 0.1.0 issues lower session ids. It would apply a commit without checking its fence.
+const SESSIONS_FROM_MIN: u64 = 1 << 40;
 /// Size of a session's semaphore. Each pending write holds one permit.
 const PERMITS: usize = 256;
 /// A write's deadline wakes it every second. If its future was not polled for this long, the program has put it aside,
@@ -368,6 +371,10 @@ async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session
     let opened = call::run(pool, Kind::Read, None, deadline, &request).await;
     // Report a failure as "not applied", because the write that needs this session has not been sent yet.
     let opened = opened.map_err(Error::before_sending)?;
+    if opened.session_id < SESSIONS_FROM_MIN {
+        let message = "this node is too old; upgrade the nodes first".to_owned();
+        return Err(Error::refused("OLD_RELEASE", Code::FailedPrecondition, message, &[]));
+    }
     let cluster = opened.header.map(|header| header.cluster_id).filter(|id| !id.is_empty());
     let (cluster, idle) = (cluster.map(ClusterId::from), Duration::from_millis(opened.idle_ms));
     Ok(Session::new(opened.session_id, cluster, idle, began))

@@ -1,6 +1,5 @@
 //! Builds and sends the request for a lock, and withdraws it when the caller stops waiting.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use holdfast_proto::v1::watch_event::Event;
@@ -58,7 +57,7 @@ impl LockRequest {
         self.check()?;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
-            // Older nodes would ignore the capacity and grant an exclusive lock. Asking for 0 slots makes them refuse.
+            // `locks.proto` asks for 0 slots beside a capacity.
             _ if units.is_some() => (0, Vec::new()),
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
@@ -77,10 +76,7 @@ impl LockRequest {
             weight,
             requester: Some(self.requester()),
         };
-        let response = match client.write(request).await {
-            Err(error) if units.is_some() => return Err(explain_old_node(error)),
-            response => response?,
-        };
+        let response = client.write(request).await?;
         match (response.outcome, &response.header) {
             (Some(Outcome::Granted(proto::LockGranted { token, slot })), _) => {
                 Ok(Asked::Granted(Grant { token, slot }))
@@ -195,24 +191,6 @@ impl Grantable for LockRequest {
 
     async fn group(&self, _: &Client, _: &Groups) -> Result<Vec<Resource>, Error> {
         Ok(vec![self.resource()])
-    }
-}
-
-/// Converts an older node's refusal of zero `slots` to `UPGRADE_PENDING`, which newer nodes return during an upgrade. A
-/// request with a capacity asks for zero slots, so that a node without support for capacities refuses it.
-fn explain_old_node(error: Error) -> Error {
-    let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
-        if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));
-    if !is_about_slots {
-        return error;
-    }
-    Error::Refused {
-        reason: "UPGRADE_PENDING".to_owned(),
-        code: Code::FailedPrecondition,
-        message: "a node runs a release without shared and weighted locks; upgrade all nodes"
-            .to_owned(),
-        fields: BTreeMap::new(),
-        header: error.into_header(),
     }
 }
 

@@ -1,8 +1,7 @@
 //! The owner's part in a planned move of a change source.
 //!
 //! One call, `AnswerMoves`, both confirms the claim and returns the deadline of a move. The owner repeats it whenever
-//! its watch has an event or fails, so it misses nothing. Below feature level 6 it repeats the call once in each ttl,
-//! so that it starts to answer after an upgrade.
+//! its watch has an event or fails, so it misses nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +38,7 @@ struct Claim {
 impl LeaseHolder {
     /// Like [`LeaseHolder::hold_claim`], but a move waits for this owner. The caller checks
     /// [`MoveListener::deadline`], stops its work, and releases the claim. A lease can have one such claim at a time.
-    /// While a node runs a release up to 0.8.0, moves do not wait. At the limit of watches, this call polls.
+    /// At the limit of watches, this call polls.
     ///
     /// # Errors
     /// The errors of [`LeaseHolder::hold_claim`]. Refused as `STALE_FENCE` if the claim ends right after its grant.
@@ -55,7 +54,7 @@ impl LeaseHolder {
         claim.fence = held.fence();
         let revision = claim.answer(false).await?;
         let claim = Arc::new(claim);
-        Ok((held, MoveListener { task: tokio::spawn(claim.clone().listen(revision)), claim }))
+        Ok((held, MoveListener { task: tokio::spawn(claim.clone().listen(Some(revision))), claim }))
     }
 }
 
@@ -101,7 +100,7 @@ impl Claim {
                 None => sleep(ttl).await,
             }
             revision = match self.answer(false).await {
-                Ok(revision) => revision,
+                Ok(revision) => Some(revision),
                 Err(Error::LeaseLost { .. }) => return,
                 Err(error) if error.reason() == Some("STALE_FENCE") => {
                     return self.held.ledger.tokens.lose(&Resource::Source(change_source), token);
@@ -125,8 +124,8 @@ impl Claim {
         watch.next_event().await.map(drop)
     }
 
-    /// Updates the deadline. Returns the revision of the answer, or `None` if the cluster has no planned moves yet.
-    async fn answer(&self, has_killed: bool) -> Result<Option<u64>, Error> {
+    /// Updates the deadline. Returns the revision of the answer.
+    async fn answer(&self, has_killed: bool) -> Result<u64, Error> {
         let call = |client: Client| async move {
             let request = proto::AnswerMovesRequest {
                 context: None,
@@ -138,14 +137,9 @@ impl Claim {
             };
             Ok((BootTime::now(), client.write(request).await?))
         };
-        let (began, answer) = match self.held.guard(self.held.insist(call)).await {
-            Err(error) if matches!(error.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")) => {
-                return Ok(None);
-            }
-            answered => answered?,
-        };
+        let (began, answer) = self.held.guard(self.held.insist(call)).await?;
         let newest = answer.release_within_ms.map(|ms| began + Duration::from_millis(ms));
         self.deadline.send_modify(|at| *at = at.iter().copied().chain(newest).min());
-        Ok(answer.header.map(|header| header.revision))
+        Ok(answer.header.ok_or_else(|| Error::malformed("AnswerMoves", None))?.revision)
     }
 }

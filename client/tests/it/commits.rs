@@ -8,7 +8,7 @@ use holdfast_client::Error;
 use holdfast_client::stm::{CommitError, Interrupt, Key, TransactError, Value};
 use tonic::Code;
 
-use crate::fake::{Action, Node, SHORT, Seen, client, client_of, closed_address, in_time};
+use crate::fake::{Action, Node, SESSION, SHORT, Seen, client, client_of, closed_address, in_time};
 use crate::scale::{HANG, bound, is_timed, timed};
 
 const BUDGET: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     let revision = in_time(x.commit()).await.expect("it was applied");
     assert_eq!((x.version(), x.mod_revision()), (1, revision), "the copy follows");
     assert!(!x.is_changed());
-    assert_eq!(numbers(&node), [(100, 1), (100, 1)]);
+    assert_eq!(numbers(&node), [(SESSION, 1), (SESSION, 1)]);
     assert!(node.seen("commit")[1].is_resent());
     Ok(())
 }
@@ -119,9 +119,9 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     assert_eq!((x.version(), x.mod_revision()), (1, revision));
     let numbers = numbers(&node);
     let (own, others): (Vec<_>, Vec<_>) =
-        numbers.iter().copied().partition(|number| *number == (100, 1));
+        numbers.iter().copied().partition(|number| *number == (SESSION, 1));
     assert!(own.len() >= 3, "{numbers:?}");
-    assert_eq!(others, [(101, 1)]);
+    assert_eq!(others, [(SESSION + 1, 1)]);
     let found = client.stm().usevar(&key("x")).await?;
     assert_eq!((found.version(), found.get::<u32>()), (1, Ok(Some(7))));
     Ok(())
@@ -158,7 +158,7 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     }
     in_time(x.commit()).await.expect("it was applied once");
     assert_eq!(x.version(), 1);
-    assert_eq!(numbers(&node), [(100, 1), (100, 1)]);
+    assert_eq!(numbers(&node), [(SESSION, 1), (SESSION, 1)]);
     Ok(())
 }
 
@@ -238,7 +238,7 @@ async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let revision = in_time(commit.commit()).await.expect("it was applied");
     assert_eq!(in_time(commit.commit()).await.expect("it stays so"), revision);
     assert_eq!(store.usevar(&key("n")).await?.version(), 1);
-    assert!(numbers(&node).iter().all(|number| *number == (100, 1)));
+    assert!(numbers(&node).iter().all(|number| *number == (SESSION, 1)));
     Ok(())
 }
 
@@ -260,6 +260,6 @@ async fn write_257_goes_on_when_the_commit_ahead_becomes_uncertain() -> Result<(
         filled = fill_window => filled?,
     }
     in_time(last).await?;
-    assert_eq!(node.seen("set_state")[255].number(), (101, 1));
+    assert_eq!(node.seen("set_state")[255].number(), (SESSION + 1, 1));
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_client::stm::{Content, Key, Plan};
 use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened};
 
-use crate::fake::{Action, CLUSTER, Node, OBJECT, PAUSE, SHORT, client, in_time};
+use crate::fake::{Action, CLUSTER, Node, OBJECT, PAUSE, SESSION, SHORT, client, in_time};
 use crate::scale::HANG;
 
 const OTHER: &str = "0192f0c1-2c5e-7000-8000-000000000002";
@@ -42,7 +42,7 @@ async fn write_without_numbers_goes_on_in_the_new_cluster() -> Result<(), Error>
     let object = in_time(client.state().get_object_id("name", "class")).await?;
     let contexts: Vec<_> = node.seen("get_object_id").iter().filter_map(|c| c.context).collect();
     let [old, new] = contexts[..] else { panic!("{contexts:?}") };
-    assert_eq!((old.session_id, new.session_id, new.seq), (100, 101, 1));
+    assert_eq!((old.session_id, new.session_id, new.seq), (SESSION, SESSION + 1, 1));
     assert!(in_time(client.state().set(object, "key", "value")).await?.written);
     Ok(())
 }

@@ -6,8 +6,8 @@ use holdfast_client::{Applied, Error};
 use tonic::Code;
 
 use crate::fake::{
-    Action, CLUSTER, Gate, Node, SHORT, Seen, client, client_of, closed_address, hedging_client,
-    in_time,
+    Action, CLUSTER, Gate, Node, SESSION, SHORT, Seen, client, client_of, closed_address,
+    hedging_client, in_time,
 };
 
 // guarantee: three-outcomes
@@ -186,14 +186,14 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     node.on("set_state", [expired, Action::Grant]);
     let client = client(&[&node]);
     let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
-    assert!(matches!(&error, Error::SessionExpired { session: 100, .. }), "{error:?}");
+    assert!(matches!(&error, Error::SessionExpired { session: SESSION, .. }), "{error:?}");
     assert_eq!(error.applied(), Applied::No);
     // The next write opens a new session, whose sequence numbers start afresh.
     in_time(client.state().set(1, "key", "second")).await?;
     let seen = node.seen("set_state");
     let texts: Vec<_> = seen.iter().map(Seen::value).collect();
     assert_eq!(texts, ["first", "second"]);
-    assert_eq!(seen[1].number(), (101, 1));
+    assert_eq!(seen[1].number(), (SESSION + 1, 1));
     Ok(())
 }
 

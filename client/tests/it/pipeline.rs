@@ -1,4 +1,4 @@
-//! Small calls share a stream if the node supports it.
+//! Small calls share a stream.
 // guarantee: three-outcomes
 
 use holdfast_client::Error;
@@ -12,12 +12,6 @@ use crate::fake::{Action, Node, Seen, client, in_time};
 /// Longest value that is sent on the stream, leaving space for the rest of its request.
 const SMALL_BYTES: usize = (64 << 10) - 64;
 
-async fn start() -> Node {
-    let node = Node::start(1).await;
-    node.state().has_pipeline = true;
-    node
-}
-
 fn calls_of_each_message(node: &Node) -> Vec<usize> {
     let calls = |seen: &Seen| seen.request::<v1::ExchangeRequest>().calls.len();
     node.seen("exchange").iter().map(calls).collect()
@@ -25,7 +19,7 @@ fn calls_of_each_message(node: &Node) -> Vec<usize> {
 
 #[tokio::test]
 async fn small_calls_share_messages_and_find_their_answers() -> Result<(), Error> {
-    let node = start().await;
+    let node = Node::start(1).await;
     let state = client(&[&node]).state();
     in_time(state.set(1, "first", "value")).await?;
     node.script(|seen| {
@@ -50,7 +44,7 @@ async fn small_calls_share_messages_and_find_their_answers() -> Result<(), Error
 
 #[tokio::test]
 async fn a_long_request_goes_by_itself() -> Result<(), Error> {
-    let node = start().await;
+    let node = Node::start(1).await;
     let state = client(&[&node]).state();
     in_time(state.set(1, "name", vec![b'7'; SMALL_BYTES])).await?;
     node.always(Action::Fail(Status::unimplemented("")));

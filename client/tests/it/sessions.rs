@@ -6,7 +6,21 @@ use std::time::Duration;
 use holdfast_client::Error;
 use tokio::task::JoinSet;
 
-use crate::fake::{Action, Gate, Node, SHORT, Seen, client, in_time};
+use crate::fake::{Action, Gate, Node, SESSION, SHORT, Seen, client, in_time};
+
+// guarantee: fenced-writes
+#[tokio::test]
+async fn no_write_reaches_a_node_that_would_ignore_its_fence() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    node.state().next_session = SESSION - 1;
+    let state = client(&[&node]).state();
+    let error = in_time(state.set(1, "key", "value")).await.expect_err("the session id is too low");
+    assert_eq!(error.reason(), Some("OLD_RELEASE"), "{error:?}");
+    assert_eq!(error.to_string(), "this node is too old; upgrade the nodes first");
+    assert!(node.seen("set_state").is_empty());
+    // The next session is that of an upgraded node.
+    in_time(state.set(1, "key", "value")).await.map(drop)
+}
 
 // guarantee: exactly-once
 #[tokio::test]
@@ -78,7 +92,7 @@ async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     tokio::time::sleep(SHORT).await;
     in_time(client.state().set(1, "key", "second")).await?;
     let numbers: Vec<_> = node.seen("set_state").iter().map(Seen::number).collect();
-    assert_eq!(numbers[..2], [(100, 1), (101, 1)]);
+    assert_eq!(numbers[..2], [(SESSION, 1), (SESSION + 1, 1)]);
     Ok(())
 }
 

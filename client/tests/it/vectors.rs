@@ -9,7 +9,7 @@ use holdfast_proto::v1;
 use serde::Deserialize;
 use tonic::Status;
 
-use crate::fake::{Action, CLUSTER, Node, SHORT, client, status};
+use crate::fake::{Action, CLUSTER, Node, SESSION, SHORT, client, status};
 use crate::scale::HANG;
 
 #[derive(Deserialize)]
@@ -85,6 +85,10 @@ async fn run(script: Script, statuses: &BTreeMap<String, Said>) {
     let seen = node.seen(method);
     assert!(copies.map_or(seen.len() > last, |copies| seen.len() == copies), "{name}: {seen:?}");
     for (nth, context) in seen.iter().filter_map(|attempt| attempt.context).enumerate() {
-        assert_eq!((context.session_id, context.seq, context.resent), (100, 1, nth > 0), "{name}");
+        assert_eq!(
+            (context.session_id, context.seq, context.resent),
+            (SESSION, 1, nth > 0),
+            "{name}"
+        );
     }
 }

@@ -51,9 +51,9 @@ impl State {
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
         let first_revision = above(self.header.revision);
         self.header.revision = first_revision;
-        // Placeholders need this level. The leader raises it further, because a fork may have members of older releases.
+        // Placeholders need locks with weights. Only the leader raises the level above the floor, after asking the members.
         let raises =
-            (self.header.level..level::WEIGHTS).map(|from| Request::raise(from + 1, random));
+            (self.header.level..level::PEER_MIN).map(|from| Request::raise(from + 1, random));
         // Expire all leases in one clock jump. Otherwise a waiting lease could be granted what an expired lease held.
         let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
         self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;

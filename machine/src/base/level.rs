@@ -8,7 +8,7 @@
 //! nodes.
 //!
 //! A new state is at level 1. The leader proposes [`Request::raise`](crate::Request::raise) once every member supports
-//! the next level.
+//! the next level. Every member supports the levels up to [`PEER_MIN`], so the leader does not ask about those.
 //!
 //! | level | what it adds |
 //! |---|---|
@@ -57,6 +57,8 @@ pub const REMOVAL: u32 = 5;
 pub const MOVES: u32 = 6;
 /// The first level at which a commit or a keyed write can carry the fence of a claim.
 pub const CLAIM_FENCES: u32 = 6;
+/// The *floor*: a node refuses peers that do not support this level, and takes no writes in a state below it.
+pub const PEER_MIN: u32 = 6;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 6;
 

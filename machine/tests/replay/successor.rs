@@ -20,7 +20,7 @@ pub(crate) fn check(old: &State) {
     check_claims(old, &new).expect("no fault");
     assert_eq!(new.first_revision(), Ok(FLOOR));
     assert!(new.header().revision >= FLOOR);
-    assert_eq!(new.header().level, old.header().level.max(level::WEIGHTS));
+    assert_eq!(new.header().level, old.header().level.max(level::PEER_MIN));
     let bodies: Vec<_> = objects::chunks(old).collect();
     assert!(objects::chunks(&new).all(|body| bodies.contains(&body)));
 }

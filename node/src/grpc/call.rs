@@ -7,8 +7,8 @@ use holdfast_machine::{
     trust,
 };
 use holdfast_proto::v1;
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
 use super::access::caller::Caller;
 use super::access::link::Link;
@@ -156,20 +156,24 @@ impl Call {
         command: Command,
     ) -> Result<(Reply, u64)> {
         let (request, deadline) = (Request { origin, command }, self.deadline());
-        self.check_level(request.level()).await?;
+        self.check_level(request.level(), deadline).await?;
         submit(&self.node, request, deadline).await
     }
 
-    /// Refuses the call if the cluster's feature level is below `level`, because some node might not support the call.
-    pub(super) async fn check_level(&self, level: u32) -> Result<()> {
-        // This node's state may be lagging, so check an up-to-date state before refusing.
-        if level == level::FIRST
-            || self.node.applied.state().header().level >= level
-            || self.read(None).await?.header().level >= level
-        {
+    /// Waits until the leader has raised the cluster's feature level to the floor. Then refuses the call if that level is
+    /// below `level`, because some node might not support the call.
+    async fn check_level(&self, level: u32, deadline: Instant) -> Result<()> {
+        let node = &self.node;
+        if node.applied.level() >= level.max(level::PEER_MIN) {
             return Ok(());
         }
-        Err(self.node.upgrade_pending())
+        // This node's state may be lagging, so catch up before refusing.
+        self.read(None).await?;
+        if !node.reach_level(level::PEER_MIN, deadline).await {
+            let message = "the leader has not raised the feature level yet";
+            return Err(node.rejected(Code::Unavailable, "NO_LEADER", message));
+        }
+        if node.applied.level() < level { Err(node.upgrade_pending()) } else { Ok(()) }
     }
 
     /// Refuses a read whose response is too large for a pipeline or for the budget. A short request can ask for many

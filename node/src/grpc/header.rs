@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
-use holdfast_machine::State;
+use holdfast_machine::{State, level};
 use holdfast_proto::v1;
 use tonic::metadata::MetadataMap;
 
@@ -79,6 +79,7 @@ impl Node {
             term: lead.term,
             leader_id,
             leader_endpoint: leader.map(|member| member.client_endpoint).unwrap_or_default(),
+            level: level::KNOWN,
         }
     }
 

@@ -162,7 +162,7 @@ impl Node {
     }
 
     /// The status of a call that some nodes may not support yet.
-    pub(crate) fn upgrade_pending(&self) -> Status {
+    pub(super) fn upgrade_pending(&self) -> Status {
         let cause = "some node runs an older release, which does not know this call";
         advised(cause, "upgrade all nodes first", |message| {
             self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)

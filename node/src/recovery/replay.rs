@@ -5,7 +5,6 @@ use std::io;
 use holdfast_machine::State;
 
 use super::losses::LostEntries;
-use crate::raft::storage::applied::applied_index;
 use crate::raft::storage::replay::Replayed;
 use crate::serve::ServeError;
 use crate::store::{DataDir, LogStore, StoreError};
@@ -18,7 +17,7 @@ pub(super) fn replay(
     unusable: impl Fn(io::Error) -> ServeError,
 ) -> Result<(Replayed, Option<LostEntries>), ServeError> {
     let mut replayed = Replayed::new(state);
-    let cause = match LogStore::open(dir, applied_index(&replayed.state)) {
+    let cause = match LogStore::open(dir) {
         Ok((_, start)) if start.purged_index >= Some(replayed.next()) => {
             "entries are missing between its state and its log".to_owned()
         }

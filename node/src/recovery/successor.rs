@@ -136,7 +136,7 @@ impl Target {
         let (store, _) = StateStore::open(dir)?;
         let mut building = store.build().map_err(failed)?;
         self.take_bodies(&state, &mut building, bodies)?;
-        let (log, _) = LogStore::open(dir, 0)?;
+        let (log, _) = LogStore::open(dir)?;
         found::install(&state, NODE_ID, building, &store, &log).map_err(failed)?;
         let cluster_id = origin.replaces.map_or_else(Uuid::now_v7, |old| id_after(old, wall_ms));
         dir.write_restored(Identity { cluster_id: Some(cluster_id.into_bytes()), ..identity })?;

@@ -168,6 +168,7 @@ impl ServeError {
             Unfit::Removed => ServeError::removed(),
             Unfit::Copy(original) => ServeError::copy(original),
             Unfit::Forgot(lost) => ServeError::outdated(lost),
+            Unfit::OldRelease(member) => ServeError::old_release(*member),
         }
     }
 
@@ -206,6 +207,14 @@ impl ServeError {
         let help = "stop the original first, or join with an empty directory; never run a copy beside \
                     its original";
         ServeError::new("copied-directory", what, cause, help)
+    }
+
+    fn old_release(member: u64) -> ServeError {
+        let what = "this release cannot run beside the other nodes";
+        let cause = format!("n{member} runs a release before 0.9.0");
+        let help = "upgrade to 0.11.0 first, which can open this directory, or stop all nodes and \
+                    start them with this release";
+        ServeError::new("old-release", what, cause, help)
     }
 
     fn removed() -> ServeError {

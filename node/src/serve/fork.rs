@@ -70,7 +70,7 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
         return Ok(identity);
     }
     let (store, rows) = StateStore::open(dir)?;
-    let (log, start) = LogStore::open(dir, store.synced_index())?;
+    let (log, start) = LogStore::open(dir)?;
     if cluster == fork.from {
         if !is_followed(&fork, &store, &start).map_err(|error| failed(&error))? {
             tracing::warn!("cluster {cluster} has gone on with this node, which stays in it");

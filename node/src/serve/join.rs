@@ -79,7 +79,7 @@ impl Asking<'_> {
                     let (network, members) = join::welcome(joined.metadata());
                     self.dialer.security.trust(|trust| {
                         trust.members = members;
-                        if trust.network == Network::Loopback {
+                        if let (Network::Loopback, Some(network)) = (trust.network, network) {
                             trust.network = network;
                         }
                     });

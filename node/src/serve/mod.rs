@@ -35,6 +35,7 @@ use std::time::Duration;
 pub use error::ServeError;
 pub(crate) use error::{RECOVERED_AS, is_of_system};
 pub use found::{Formed, form};
+use holdfast_machine::level;
 use identity::Entry;
 use openraft::async_runtime::WatchReceiver as _;
 pub use protection::{Access, Protection};
@@ -137,7 +138,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
         // At the newest feature level, session ids differ from those of every other cluster. Wait for that level.
-        node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
+        node.reach_level(level::KNOWN, runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }
     node.tasks.spawn(admin::run(Arc::clone(node), client.clone(), access.on_formed, ready));

@@ -115,7 +115,7 @@ pub(super) fn begin(
     member: Member,
 ) -> Result<(), ServeError> {
     let (store, _) = StateStore::open(dir)?;
-    let (log, _) = LogStore::open(dir, store.synced_index())?;
+    let (log, _) = LogStore::open(dir)?;
     let written = found::alone(node_id, member).and_then(|members| {
         found::install(&first_state(seed, &members)?, node_id, store.build()?, &store, &log)
     });

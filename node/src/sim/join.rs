@@ -29,6 +29,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
         let news = match announce::news(node, &client, &peer).await {
             Ok(news) => news,
             Err(Unfit::Removed | Unfit::Replaced(_)) => return Away::Removed,
+            Err(Unfit::OldRelease(_)) => unreachable!("all simulated nodes run one release"),
             Err(Unfit::Copy(endpoint)) => return Away::Copy(endpoint),
             Err(Unfit::Forgot(lost)) => {
                 node.has_forgotten(lost.clone());

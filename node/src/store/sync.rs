@@ -311,7 +311,7 @@ mod tests {
         in_child("after_a_failed_sync_no_store_acknowledges_anything", || {
             let temp = tempfile::tempdir().expect("a directory");
             let (dir, faults) = open(temp.path());
-            let (log, _) = LogStore::open(&dir, 0).expect("open");
+            let (log, _) = LogStore::open(&dir).expect("open");
             let (state, _) = StateStore::open(&dir).expect("open");
             let (done, written) = answer();
             log.append(vec![(0, "one".into())], done);

@@ -1,9 +1,8 @@
-//! Raises the state's feature level, and enables the peer checks that depend on it.
+//! Raises the state's feature level.
 //!
-//! The state may only use features that all members, including learners, can read. The leader asks the members, and
-//! raises the level as soon as they all support the new level. From then on, no older release can participate. All
-//! releases at the new level send the target node's id with each peer call. So once a node sees that level in its
-//! applied state, it requires the id.
+//! The state may only use features that all members, including learners, can read. A member that does not support the
+//! floor ([`level::PEER_MIN`]) cannot take part, so the leader raises the level that far at once, even while members are
+//! down. Above the floor, it asks the members, and raises the level as soon as they all support the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +19,17 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for one attempt to raise the level. After a timeout, the leader tries again.
 const RAISE_MAX: Duration = Duration::from_secs(5);
 
-/// Raises the feature level once all members support it. Ends when the state has this release's newest level.
+/// Raises the feature level while this node leads. Ends when the state has this release's newest level.
 pub(crate) async fn raise(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut applied = node.applied.watch();
     loop {
-        let present = node.applied.state().header().level;
-        if present >= level::SESSION_IDS {
-            node.peers.roster().be_strict();
-        }
+        let present = node.applied.level();
         if present >= level::KNOWN {
             return;
         }
         let leads = matches!(lead.borrow_and_update().leader, Leader::Me(_));
-        if leads && all_know(&node, present + 1).await {
+        if leads && (present < level::PEER_MIN || all_know(&node, present + 1).await) {
             propose(&node, present + 1).await;
             continue;
         }
@@ -41,7 +37,7 @@ pub(crate) async fn raise(node: Arc<Node>) {
         runtime::select! {
             () = pause => {}
             changed = lead.changed() => if changed.is_err() { return },
-            changed = applied.wait_for(|_| node.applied.state().header().level > present) => {
+            changed = applied.wait_for(|_| node.applied.level() > present) => {
                 if changed.is_err() {
                     return;
                 }
@@ -51,12 +47,11 @@ pub(crate) async fn raise(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Waits until the state is at the newest level that this release supports, or until the deadline.
-    pub(crate) async fn reach_newest_level(&self, deadline: Instant) {
+    /// Waits until the state is at `level`, or until the deadline. Returns whether it is.
+    pub(crate) async fn reach_level(&self, level: u32, deadline: Instant) -> bool {
         let mut applied = self.applied.watch();
-        let newest = |_: &u64| self.applied.state().header().level >= level::KNOWN;
-        // A timeout is not an error here: the caller then finds the state still at the old feature level.
-        let _ = runtime::until(deadline, applied.wait_for(newest)).await;
+        let reached = applied.wait_for(|_| self.applied.level() >= level);
+        runtime::until(deadline, reached).await.is_some_and(|reached| reached.is_ok())
     }
 }
 
@@ -74,8 +69,7 @@ async fn propose(node: &Node, to: u32) {
     let proposed = node.proposer.propose(Request::raise(to, random));
     match runtime::until(runtime::now() + RAISE_MAX, proposed).await {
         Some(Ok(_)) => tracing::info!(
-            "raised the feature level of the state to {to}: all members support it; nodes of older \
-             releases can no longer take part"
+            "raised the feature level of the state to {to}; releases without it can no longer take part"
         ),
         Some(Err(failed)) => tracing::debug!("cannot raise the feature level to {to}: {failed:?}"),
         None => {}

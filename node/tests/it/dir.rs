@@ -175,7 +175,7 @@ fn a_node_without_identity_is_not_begun_anew() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = open(temp.path()).expect("open");
     dir.write_identity(identity()).expect("write");
-    drop(LogStore::open(&dir, 0).expect("open the log"));
+    drop(LogStore::open(&dir).expect("open the log"));
     drop(dir);
     fs::remove_file(temp.path().join("IDENTITY")).expect("remove");
     let dir = open(temp.path()).expect("open");
@@ -289,7 +289,7 @@ fn what_a_first_start_did_not_finish_is_done_again() {
     }
     fs::write(temp.path().join("IDENTITY.new"), b"half").expect("write");
     let dir = open(temp.path()).expect("open");
-    LogStore::open(&dir, 0).expect("open the log");
+    LogStore::open(&dir).expect("open the log");
     StateStore::open(&dir).expect("open the state");
     assert!(!temp.path().join(".sync-proof-7").exists());
     assert!(!temp.path().join("IDENTITY.new").exists());
@@ -298,9 +298,9 @@ fn what_a_first_start_did_not_finish_is_done_again() {
 #[test]
 fn a_log_that_was_used_and_is_gone_is_not_begun_anew() {
     let temp = tempfile::tempdir().expect("a directory");
-    drop(LogStore::open(&open(temp.path()).expect("open"), 0).expect("open the log"));
+    drop(LogStore::open(&open(temp.path()).expect("open")).expect("open the log"));
     fs::remove_dir_all(temp.path().join("raft-log")).expect("remove");
-    let error = LogStore::open(&open(temp.path()).expect("open"), 0).err().expect("refused");
+    let error = LogStore::open(&open(temp.path()).expect("open")).err().expect("refused");
     assert_eq!(error.code(), "store-missing");
     assert!(!temp.path().join("raft-log").exists());
 }

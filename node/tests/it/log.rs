@@ -12,7 +12,7 @@ use super::{SOON, open_dir, wait};
 
 fn open(path: &Path) -> (LogStore, LogStart) {
     let dir = open_dir(path).expect("open the directory");
-    LogStore::open(&dir, 0).expect("open the log")
+    LogStore::open(&dir).expect("open the log")
 }
 
 fn entries(indexes: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {

@@ -5,20 +5,22 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class ResponseHeader(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "revision", "term", "leader_id", "leader_endpoint")
+    __slots__ = ("cluster_id", "node_id", "revision", "term", "leader_id", "leader_endpoint", "level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     LEADER_ENDPOINT_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: int
     revision: int
     term: int
     leader_id: int
     leader_endpoint: str
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[int] = ..., revision: _Optional[int] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_endpoint: _Optional[str] = ...) -> None: ...
+    level: int
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[int] = ..., revision: _Optional[int] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., level: _Optional[int] = ...) -> None: ...
 
 class WriteContext(_message.Message):
     __slots__ = ("session_id", "seq", "first_incomplete", "resent")

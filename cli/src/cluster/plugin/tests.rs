@@ -291,7 +291,7 @@ fn a_dead_master_is_missed_until_its_database_forgets_it() {
     let missed = "unowned-schedulers own, master-down m0";
     assert_eq!(beside(json!({ "known_ids": [0, 1, 2] })), missed);
     assert_eq!(beside(json!({ "known_ids": [1, 2] })), "");
-    assert_eq!(beside(json!({ "site": null })), missed, "an older plug-in of the same site");
+    assert_eq!(beside(json!({ "site": null })), missed, "a stored status without the site's id");
     assert_eq!(beside(json!({ "site": "y", "known_ids": [1, 2] })), "no-master m0");
     assert_eq!(beside(json!({ "schedulers": numbered("a", NAMES_MAX - 1) })), missed);
     assert_eq!(beside(json!({ "schedulers": numbered("a", NAMES_MAX) })), "master-down m0");

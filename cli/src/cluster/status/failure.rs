@@ -91,11 +91,9 @@ impl Assessment {
     /// Returns a reason to think that the unreachable voters may still have a quorum, or `None` if there is no reason.
     fn doubt(&self) -> Option<String> {
         let known = self.reference.as_ref()?;
-        let (id, leader) = (known.header.node_id, known.header.leader_id);
-        let name = node_name(id);
-        if self.judge.is_none() && known.ready && leader != id {
-            let leader = node_name(leader);
-            return Some(format!("{name} follows {leader}, but an older release cannot tell more"));
+        let name = node_name(known.header.node_id);
+        if self.judge.is_none() && known.ready {
+            return Some(format!("{name} is ready, but has given no verdict yet"));
         }
         let is_direct = self.nodes.iter().any(|node| self.answering.contains(&node.endpoint));
         (!is_direct).then(|| format!("{name} answers through a proxy, and may only be cut off"))

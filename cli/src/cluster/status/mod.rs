@@ -2,7 +2,6 @@
 //!
 //! Each node can report the verdict, so one answer is enough. If several nodes answer, this module picks one verdict.
 //! It adds what only the caller knows: which nodes the caller reaches, and whether they belong to different clusters.
-//! Nodes of older releases give no verdict, so `fallback` derives a verdict from their statuses.
 //!
 //! The nodes answer without waiting for a quorum, so checking a local cluster takes under a second. If the cluster has
 //! just lost its leader, we poll for most of a second, which gives an election (half a second) time to finish.
@@ -13,7 +12,6 @@
 //! - If nodes of two clusters answer, the exit code is 8, regardless of the verdict.
 
 mod failure;
-mod fallback;
 pub(crate) mod json;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -119,16 +117,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
         let reports = members.filter(|m| Some(m.node_id) == node.id).flat_map(|m| &m.report);
         node.report = reports.min_by_key(|report| report.age_ms).cloned();
     }
-    fallback::judge(&mut assessment);
-    let best = best(&verdicts);
-    // A leader of an older release gives no verdict. Detect such a leader, because otherwise the only verdict might be
-    // the "no quorum" of a partitioned node.
-    let is_old = |(judge, health): &(u64, &ClusterHealth)| {
-        Some(*judge) == assessment.leader && !judges(health)
-    };
-    let old_node_leads = verdicts.iter().any(is_old);
-    if let Some((judge, health)) = best
-        && !(old_node_leads && health.verdict() == health::Verdict::NoQuorum)
+    if let Some((judge, health)) = best(&verdicts)
         && assessment.voters().count() > 0
     {
         assessment.adopt(judge, health);
@@ -280,8 +269,7 @@ impl Assessment {
         self.voters().count() / 2 + 1
     }
 
-    /// Adds each member's own alarms to `self.alarms`. This also covers members of older releases, whose alarms are
-    /// unknown to other nodes.
+    /// Adds each member's own alarms to `self.alarms`.
     fn add_alarms(&mut self) {
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
         let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
@@ -306,11 +294,7 @@ impl Assessment {
             // Prefer the report on which the verdict was based, so that the alarms shown match the verdict.
             node.report = member.report.clone().or(node.report.take());
         }
-        // A voter with a slow disk reduces `can_lose`. Node `judge` could not count the slow voters for which it has no
-        // report, so subtract those voters here.
-        let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
-        let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
-        self.can_lose = (health.can_lose as usize).saturating_sub(slow);
+        self.can_lose = health.can_lose as usize;
         self.verdict = match health.verdict() {
             health::Verdict::Healthy => Verdict::Healthy,
             health::Verdict::Degraded => Verdict::Degraded,
@@ -332,13 +316,10 @@ impl Assessment {
             Verdict::Healthy | Verdict::Unreachable => true,
             // A node that has just started or been reconnected will follow the leader shortly.
             Verdict::Degraded => {
-                let is_apart = |node: &NodeView| node.runs() && node.state != State::Sound;
-                let leader = self.leader.and_then(|id| self.node(id));
-                let is_sure = self.judge.is_some()
-                    || leader.is_some_and(NodeView::runs)
-                        && self.voters_answering() >= self.quorum();
-                is_sure && !self.nodes.iter().any(is_apart)
+                !self.nodes.iter().any(|node| node.runs() && node.state != State::Sound)
             }
+            // Just after an election, a follower gives no verdict.
+            Verdict::NoQuorum if self.judge.is_none() && self.voters().count() > 0 => false,
             // If enough voters are running, they may be about to elect a leader.
             Verdict::NoQuorum => self.voters().filter(|node| node.runs()).count() < self.quorum(),
         }
@@ -381,10 +362,6 @@ impl NodeView {
     fn alarms(&self) -> &[String] {
         let reported = self.report.as_ref().map(|report| &report.alarms);
         reported.or(self.status.as_ref().map(|status| &status.alarms)).map_or(&[], |alarms| alarms)
-    }
-
-    fn has_slow_disk(&self) -> bool {
-        self.alarms().iter().any(|alarm| alarm.starts_with("disk-slow:"))
     }
 
     fn of_member(member: &Member, status: Option<&NodeStatus>, reason: Option<&String>) -> Self {

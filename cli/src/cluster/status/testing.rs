@@ -1,4 +1,4 @@
-//! Fake clusters for unit tests. Their nodes report a health verdict, as real nodes do since release 0.3.
+//! Fake clusters for unit tests. Their nodes report a health verdict.
 
 use holdfast_client::health::{
     ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict,

@@ -8,12 +8,12 @@ use super::text::text;
 use super::*;
 use crate::cluster::testing::node_status;
 
-pub(super) fn plain(assessment: &Assessment) -> String {
+fn plain(assessment: &Assessment) -> String {
     let failure = assessment.failure().unwrap();
     anstream::adapter::strip_str(&failure.to_text()).to_string()
 }
 
-pub(super) fn status_of(answers: &mut Answers, id: u64) -> &mut NodeStatus {
+fn status_of(answers: &mut Answers, id: u64) -> &mut NodeStatus {
     answers.seen.get_mut(&endpoint(id)).unwrap().as_mut().unwrap()
 }
 
@@ -133,20 +133,19 @@ fn alarms_of_members_that_do_not_report_count() {
     let mut answers = scene.answers();
     status_of(&mut answers, 1).alarms.push("disk-slow: it hangs".to_owned());
     let assessment = assess(&answers);
-    assert_eq!((assessment.verdict, assessment.can_lose), (Verdict::Degraded, 0));
+    assert_eq!(assessment.verdict, Verdict::Degraded);
     assert_eq!(assessment.troubles(), "1 alarm");
     assert!(text(&assessment, None).contains("\nalarm n1: disk-slow: it hangs\n"));
 }
 
 #[test]
-fn a_leader_of_an_older_release_outweighs_a_node_that_is_cut_off() {
-    let (mut answers, mut alone) = (Scene::healthy().answers(), Scene::healthy());
-    alone.leave_alone(3);
-    answers.health.values_mut().for_each(|health| *health = ClusterHealth::default());
-    answers.health.insert(endpoint(3), alone.health);
-    status_of(&mut answers, 3).ready = false;
+fn a_follower_without_a_verdict_is_asked_again() {
+    let mut answers = Scene { reached: vec![1], ..Scene::healthy() }.answers();
+    answers.health.insert(endpoint(1), ClusterHealth::default());
     let assessment = assess(&answers);
-    assert_eq!((assessment.verdict, assessment.judge), (Verdict::Degraded, None));
+    assert_eq!((assessment.judge, assessment.is_settled()), (None, false));
+    let said = plain(&assessment);
+    assert!(said.contains("n1 is ready, but has given no") && !said.contains("disks"), "{said}");
 }
 
 #[test]

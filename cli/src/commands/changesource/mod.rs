@@ -102,7 +102,7 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
 
 async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
     let id = claim::find(connection, name).await?.id;
-    remove::call(connection, connection.client.removal().remove_change_source(id)).await?;
+    connection.call(connection.client.removal().remove_change_source(id)).await?;
     remove::done(connection, output, ("holdfast.changesource.remove/v1", "changesource"), name, id);
     Ok(())
 }

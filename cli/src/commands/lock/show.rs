@@ -127,7 +127,7 @@ fn party(user: &LockUser) -> Party<'_> {
 
 #[cfg(test)]
 mod tests {
-    //! Tests with a node of an older release, which reports no details of holders and waiters.
+    //! Tests with a lock that was stored without details of its holders and waiters.
 
     use holdfast_proto::v1 as proto;
 
@@ -141,7 +141,7 @@ mod tests {
             name: "a".to_owned(),
             slots: 1,
             holders: vec![holder],
-            waiting_lease_ids: vec![9],
+            waiters: vec![proto::LockWaiter { lease_id: 9, ..Default::default() }],
             ..Default::default()
         });
         let holds = "slot 0  fence 8, lease 0.0 s left  lease 7";

@@ -101,8 +101,8 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             let id = Source::cluster(connection, false).existing(object).await?;
             let removal = connection.client.removal();
             match force {
-                true => remove::call(connection, removal.force_remove_object(id)).await?,
-                false => remove::call(connection, removal.remove_object(id)).await?,
+                true => connection.call(removal.force_remove_object(id)).await?,
+                false => connection.call(removal.remove_object(id)).await?,
             }
             remove::done(
                 connection,

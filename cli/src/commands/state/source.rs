@@ -181,14 +181,7 @@ impl Rows<'_> {
 /// Whether the cluster is removing the connection's namespace.
 pub(super) async fn is_being_removed(connection: &Connection) -> Outcome<bool> {
     let (cluster, namespace) = (connection.client.cluster(), connection.client.namespace());
-    let ask = async {
-        match cluster.namespace(namespace).await {
-            // A release without this call cannot remove anything.
-            Err(error) if error.reason() == Some("UNIMPLEMENTED") => Ok(None),
-            found => found,
-        }
-    };
-    Ok(connection.call(ask).await?.is_some_and(|it| it.is_being_removed))
+    Ok(connection.call(cluster.namespace(namespace)).await?.is_some_and(|it| it.is_being_removed))
 }
 
 fn only_page<T>(contents: &Contents, items: Vec<T>) -> Page<T> {

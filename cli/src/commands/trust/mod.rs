@@ -93,7 +93,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
     let trust = connection.client.trust();
     let all = connection.call(trust.list()).await?.credentials;
     if wants_seed {
-        // This call fails if some nodes run an older release, so make it before changing anything.
+        // The cluster may refuse the names, so make this call before changing anything.
         connection.call(trust.change_seed(None, &change.members, &[])).await?;
     }
     let stored = seed::stored(&connection).await?;

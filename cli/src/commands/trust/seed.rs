@@ -3,7 +3,6 @@
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use holdfast_client::{Code as Status, Error};
 use holdfast_node::new_authority;
 use holdfast_proto::secrets::{CredentialFile, SeedFile};
 use holdfast_proto::v1;
@@ -55,13 +54,7 @@ pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedRespon
     if credential::chosen().is_none() {
         return Ok(Default::default());
     }
-    let read = async {
-        match connection.client.trust().seed().await {
-            Err(Error::Refused { code: Status::Unimplemented, .. }) => Ok(Default::default()),
-            read => read,
-        }
-    };
-    connection.call(read).await
+    connection.call(connection.client.trust().seed()).await
 }
 
 /// Creates a private directory for a seed and credentials, unless it exists.

@@ -46,13 +46,7 @@ pub(super) struct Nodes {
 }
 
 /// The endpoints that failed to serve the status page, each with the reason.
-pub(super) struct Misses(Vec<(String, Miss)>);
-
-enum Miss {
-    /// The node's release has no status page.
-    Old,
-    Other(String),
-}
+pub(super) struct Misses(Vec<(String, String)>);
 
 impl Nodes {
     /// Lists the `named` endpoints and the other members of their cluster. Fails if no node serves the page now.
@@ -62,11 +56,6 @@ impl Nodes {
             return Err(connect::failure(&refusal));
         }
         let Err(misses) = nodes.page(None).await else { return Ok(nodes) };
-        if misses.0.iter().any(|(_, miss)| matches!(miss, Miss::Old)) {
-            return Err(Failure::new(Code::Refused, "no node that answers has a status page")
-                .cause(misses.to_string())
-                .help("upgrade one node; until then, use holdfast status --watch"));
-        }
         let told = status::look(&Probe::new(&nodes.named)).await.failure();
         Err(told
             .filter(|told| !matches!(told.code, Code::Degraded | Code::NoQuorum))
@@ -145,30 +134,26 @@ impl Nodes {
 
 impl fmt::Display for Misses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let spell = |(endpoint, miss): &(String, Miss)| match miss {
-            Miss::Old => format!("{endpoint}: its release has no status page"),
-            Miss::Other(cause) => format!("{endpoint}: {cause}"),
-        };
+        let spell = |(endpoint, cause): &(String, String)| format!("{endpoint}: {cause}");
         f.write_str(&self.0.iter().map(spell).collect::<Vec<_>>().join("; "))
     }
 }
 
-async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
+async fn ask(endpoint: &str, target: &str) -> Result<Response, String> {
     let answer = timeout(ANSWER_MAX, get_own(endpoint, target)).await;
-    let answer =
-        answer.map_err(|_| Miss::Other(format!("no answer within {}", human(ANSWER_MAX))))?;
-    let (head, body) = answer.map_err(|error| Miss::Other(error.to_string()))?.into_parts();
+    let answer = answer.map_err(|_| format!("no answer within {}", human(ANSWER_MAX)))?;
+    let (head, body) = answer.map_err(|error| error.to_string())?.into_parts();
     let starts_with = |kind: &[u8]| {
         head.headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(kind))
     };
     if head.status == StatusCode::NOT_FOUND || starts_with(b"application/grpc") {
-        return Err(Miss::Old);
+        return Err("it serves no status page".to_owned());
     }
     // This node may be starting up, or may not know the credential's token yet. Try another node.
     if head.status == StatusCode::UNAUTHORIZED || head.status.is_server_error() {
         let text = String::from_utf8_lossy(&body);
         let line = text.lines().next().filter(|_| starts_with(b"text/plain"));
-        return Err(Miss::Other(line.map_or_else(|| head.status.to_string(), str::to_owned)));
+        return Err(line.map_or_else(|| head.status.to_string(), str::to_owned));
     }
     let mut page = Response::new(Body::from(body));
     *page.status_mut() = head.status;

@@ -32,17 +32,14 @@ impl Names {
     pub(super) async fn read(connection: &Connection, from_revision: u64) -> Outcome<Names> {
         let (state, removal) = (connection.client.state(), connection.client.removal());
         let present = connection.call(state.list_objects()).await?;
-        // A node of an older release keeps no names of removed objects. Their events then show ids.
-        let removed = removal.list_removed_objects(from_revision).await;
-        let removed = connection.ok(empty_if("UNIMPLEMENTED", removed)).await?;
+        let removed = connection.ok(removal.list_removed_objects(from_revision).await).await?;
         let mut names = Names::default();
         for Object { id, name, class_name } in present.iter().chain(&removed) {
             names.add(*id, name, class_name);
         }
         for Object { id, name, class_name } in present {
             if let Some(keys) = names.reused.get_mut(&ObjectName { class: class_name, name }) {
-                let values =
-                    connection.ok(empty_if("UNKNOWN_OBJECT", state.list(id).await)).await?;
+                let values = connection.ok(empty_if_removed(state.list(id).await)).await?;
                 let unseen = values.into_iter().filter(|it| it.mod_revision < from_revision);
                 keys.extend(unseen.map(|it| ((Part::Value, it.name), id)));
             }
@@ -94,8 +91,11 @@ impl Names {
     }
 }
 
-fn empty_if<T>(reason: &str, listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
-    listed.or_else(|error| if error.reason() == Some(reason) { Ok(Vec::new()) } else { Err(error) })
+fn empty_if_removed<T>(listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
+    match listed {
+        Err(error) if error.reason() == Some("UNKNOWN_OBJECT") => Ok(Vec::new()),
+        listed => listed,
+    }
 }
 
 #[cfg(test)]

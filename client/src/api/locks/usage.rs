@@ -61,8 +61,6 @@ impl From<proto::Lock> for LockUse {
             };
             (held, user(proto::LockWaiter { lease_id, weight, requester, since_unix_ms }))
         };
-        // Older nodes report only the leases of the holders and waiters.
-        let unknown = |lease| LockUser { lease, ..LockUser::default() };
         LockUse {
             name: lock.name,
             slots: match lock.slot_names.is_empty() {
@@ -71,10 +69,7 @@ impl From<proto::Lock> for LockUse {
             },
             capacity: known(lock.capacity),
             holders: lock.holders.into_iter().map(holder).collect(),
-            waiting: match lock.waiters.is_empty() {
-                true => lock.waiting_lease_ids.into_iter().map(unknown).collect(),
-                false => lock.waiters.into_iter().map(user).collect(),
-            },
+            waiting: lock.waiters.into_iter().map(user).collect(),
         }
     }
 }

@@ -70,14 +70,14 @@ pub(super) fn owns(master: &str, sources: &[String]) -> Error {
 /// A crash or an outage can leave a lease that never joined the queue. So a lease without claims must be renewed first.
 async fn serves_another(client: &Client, held: &HeldBy, source: i64) -> Result<bool, Error> {
     let (sources, mut renewed_at) = (client.change_sources(), None);
-    while sources.is_wanted_by(source, held.lease).await? == Some(false)
+    while !sources.is_wanted_by(source, held.lease).await?
         && let Some(master) = holder(client, held).await?
     {
         let active_at = master.last_active_unix_ms;
         if master.claims > 0 || *renewed_at.get_or_insert(active_at) != active_at {
             // It may have claimed this change source since the first read.
             let is_wanted = sources.is_wanted_by(source, held.lease).await?;
-            return Ok(is_wanted == Some(false) && holder(client, held).await?.is_some());
+            return Ok(!is_wanted && holder(client, held).await?.is_some());
         }
         sleep(POLL_EVERY).await;
     }

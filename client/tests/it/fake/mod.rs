@@ -31,6 +31,8 @@ use crate::scale::HANG;
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
 /// The object id that the fake node returns for every `get_object_id` call.
 pub(crate) const OBJECT: i64 = 7;
+/// The id of the first session of node 1.
+pub(crate) const SESSION: u64 = 1 << 40;
 /// How long a busy machine may stop a test's process, at any point.
 pub(crate) const PAUSE: Duration = Duration::from_millis(1500);
 /// A timeout or ttl that a test lets expire. It leaves a second for the steps that must come first.
@@ -154,7 +156,14 @@ impl Node {
 
     /// Returns an action that refuses a request. The refusal carries the node's current header.
     pub(crate) fn refusal(&self, code: Code, reason: &str) -> Action {
-        Action::Fail(status(&self.state().header, code, reason, &[("detail", "17")]))
+        let reach = match code {
+            Code::Unavailable => "node",
+            _ if matches!(reason, "SESSION_EXPIRED" | "STALE_SEQ") => "forgotten",
+            Code::NotFound | Code::FailedPrecondition => "outcome",
+            _ => "copy",
+        };
+        let fields = [("detail", "17"), ("reach", reach)];
+        Action::Fail(status(&self.state().header, code, reason, &fields))
     }
 
     pub(crate) fn no_leader(&self) -> Action {
@@ -250,7 +259,8 @@ impl Shared {
     fn decide(&self, seen: &Seen) -> Action {
         let header = self.state().header.clone();
         if seen.cluster.as_ref().is_some_and(|cluster| *cluster != header.cluster_id) {
-            return Action::Fail(status(&header, Code::FailedPrecondition, "OTHER_CLUSTER", &[]));
+            let (code, fields) = (Code::FailedPrecondition, [("reach", "node")]);
+            return Action::Fail(status(&header, code, "OTHER_CLUSTER", &fields));
         }
         self.script.lock().unwrap()(seen)
     }

@@ -7,20 +7,18 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::objects::Objects;
-use super::{CLUSTER, OBJECT, Replies, Seen};
+use super::{CLUSTER, OBJECT, Replies, SESSION, Seen};
 
 #[derive(Default)]
 pub(crate) struct State {
     /// The header of every response.
     pub(crate) header: v1::ResponseHeader,
     pub(crate) session_idle_ms: u64,
-    /// Whether the node accepts many calls on one stream.
-    pub(crate) has_pipeline: bool,
     pub(crate) objects: Objects,
     /// The client endpoints of the members.
     pub(crate) members: Vec<String>,
     pub(crate) sources: Vec<v1::ChangeSource>,
-    next_session: u64,
+    pub(crate) next_session: u64,
     /// The bytes and revision of each value, by name.
     values: HashMap<String, (Vec<u8>, u64)>,
     variables: HashMap<Vec<u8>, v1::Variable>,
@@ -39,7 +37,8 @@ impl State {
             term: 1,
             ..Default::default()
         };
-        State { header, session_idle_ms: 600_000, next_session: 100 * node_id, ..State::default() }
+        let next_session = SESSION * node_id;
+        State { header, session_idle_ms: 600_000, next_session, ..State::default() }
     }
 
     pub(super) fn replace(&mut self, cluster: &str) {

@@ -87,8 +87,8 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     Some(())
 }
 
-/// Builds a command that acquires a lock. Half of the requests for a slot use the older command format. A node still
-/// sends that format until it learns that the cluster's feature level has been raised.
+/// Builds a command that acquires a lock. Half of the requests for a slot use the older command format, which
+/// old logs contain.
 fn acquire(client: &mut Client, name: &str, want: Want, lease: u64) -> locks::Command {
     let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
     let (waits, first_lease, requester) = (client.random.random_bool(0.8), 0, None);

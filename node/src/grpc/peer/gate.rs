@@ -156,6 +156,7 @@ pub(crate) fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
             starts: number(metadata, keys::STARTS).unwrap_or(0),
             nonce: needed(keys::NONCE)?,
         },
+        level: number(metadata, keys::LEVEL).unwrap_or(0),
         to: to.zip(number(metadata, keys::TO_INCARNATION)),
     })
 }

@@ -23,7 +23,7 @@ use crate::tasks::members::Joiner;
 const KEY: &str = "holdfast-key";
 /// Request metadata, set if the joining node listens beyond loopback and so cannot run in a loopback-only cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
-/// Response metadata that holds the leader's [`Network`]. Older releases do not send it.
+/// Response metadata that holds the leader's [`Network`].
 const NETWORK: &str = "holdfast-network";
 /// Response metadata with one `id=key` value for each member.
 const MEMBER: &str = "holdfast-member";
@@ -126,15 +126,12 @@ async fn redeem(call: &Call, hash: trust::SecretHash, key: &str) -> Result<()> {
 }
 
 /// Reads the cluster's security mode and its members' keys from a join response.
-pub(crate) fn welcome(metadata: &MetadataMap) -> (Network, BTreeMap<u64, String>) {
+pub(crate) fn welcome(metadata: &MetadataMap) -> (Option<Network>, BTreeMap<u64, String>) {
     let members = metadata.get_all(MEMBER).into_iter().filter_map(|member| {
         let (id, key) = member.to_str().ok()?.split_once('=')?;
         Some((id.parse().ok()?, key.to_owned()))
     });
-    (
-        text(metadata, NETWORK).and_then(Network::parse).unwrap_or(Network::Insecure),
-        members.collect(),
-    )
+    (text(metadata, NETWORK).and_then(Network::parse), members.collect())
 }
 
 /// Whether the endpoint is a non-loopback IP address. For a host name, the joining node checks its addresses itself.

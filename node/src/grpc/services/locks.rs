@@ -1,6 +1,5 @@
 //! The service `Locks`.
 
-use holdfast_machine::level;
 use holdfast_machine::locks::{self, Command, Party, Reply, Requester, Slots, Want};
 use holdfast_proto::v1;
 
@@ -93,26 +92,14 @@ pub(super) async fn list_locks(
     call.sized(v1::ListLocksResponse { header: call.header(&state), locks, more })
 }
 
-/// Builds the command for an `Acquire` request, in the newest form that the cluster's feature level allows.
+/// Builds the command for an `Acquire` request.
 fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Command> {
     let want = want(&mut request).map_err(|message| node.bad_request(message))?;
     let v1::AcquireRequest { name, lease_id: lease, first_lease_id: first_lease, .. } = request;
     let (namespace, waits) = (namespace(request.namespace), !request.only_free);
     let from_wire = |v1::Requester { host, pid, label }| Requester { host, pid, label };
     let requester = request.requester.map(from_wire);
-    let state = node.applied.state();
-    match want {
-        Want::Slots(slots) if state.header().level < level::WEIGHTS => {
-            // The older command has no requester field. Validate the requester anyway, so that a request gets the same
-            // checks before and after the feature level is raised.
-            let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
-            checked.map_err(|refusal| node.refused(&refusal, state.header().revision))?;
-            Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
-        }
-        Want::Slots(_) | Want::Units { .. } => {
-            Ok(Command::Ask { namespace, name, want, lease, waits, first_lease, requester })
-        }
-    }
+    Ok(Command::Ask { namespace, name, want, lease, waits, first_lease, requester })
 }
 
 /// Parses what a request asks for, and fails if its fields conflict. Moves the slot names out of the request.

@@ -1,6 +1,5 @@
 //! The service `Trust`.
 
-use holdfast_machine::level;
 use holdfast_machine::trust::{self, Authority, Command, Credential, Denial, Role, SecretHash};
 use holdfast_proto::v1;
 use holdfast_proto::v1::trust_client::TrustClient;
@@ -8,7 +7,6 @@ use tonic::{Code, Response};
 
 use crate::grpc::access::caller;
 use crate::grpc::call::{Call, Header, Result};
-use crate::runtime;
 use crate::security::certificates;
 use crate::security::tokens::{self, Tokens};
 use crate::store::Network;
@@ -93,7 +91,6 @@ pub(super) async fn rotate_credential(
     let (hash, tokens) = (hash(&call, &request.token_hash)?, read_tokens(&call).await?);
     let credential = named(&call, &tokens, &request.name)?;
     let commands = [tokens.tidy(), tokens.add(credential, hash)].concat();
-    check_all_rotate(&call).await?;
     Ok(v1::RotateCredentialResponse { header: change_all(&call, commands).await? })
 }
 
@@ -109,7 +106,6 @@ pub(super) async fn finish_rotation(
         let message = "this call would retire its own token; make it with the new credential file";
         return Err(call.node.bad_request(message));
     }
-    check_all_rotate(&call).await?;
     Ok(v1::FinishRotationResponse { header: change_all(&call, tokens.retire(credential)).await? })
 }
 
@@ -141,7 +137,6 @@ pub(super) async fn secure(
     }
     let authority = authority(&call, request.authority)?;
     let admin = hash(&call, &request.token_hash)?;
-    call.check_level(level::TRUST).await?;
     let recorded = node.record_keys(&security.key, call.deadline()).await;
     let _no_joins = recorded.map_err(|refused| node.change_refused(&refused))?;
     let header = call.change_trust(Command::Secure { authority, admin }).await?;
@@ -189,25 +184,6 @@ fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credenti
         let message = "the cluster has no credential of this name";
         call.node.rejected(Code::NotFound, "UNKNOWN_CREDENTIAL", message)
     })
-}
-
-/// Refuses a token rotation unless every member supports rotation. A member does if it can return a health report.
-/// Older releases would give the new token only the monitor role, and would still accept the retired token.
-async fn check_all_rotate(call: &Call) -> Result<()> {
-    let (peers, deadline) = (&call.node.peers, call.deadline());
-    for id in peers.roster().others() {
-        match runtime::until(deadline, peers.report(id)).await {
-            Some(Ok((reports, _))) if reports.own.is_some() => {}
-            Some(Ok(_)) => return Err(call.node.upgrade_pending()),
-            Some(Err(_)) | None => {
-                let message = format!(
-                    "n{id} does not answer; start or remove it, because every member must know of rotations"
-                );
-                return Err(call.node.rejected(Code::FailedPrecondition, "MEMBER_AWAY", message));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Validates a CA by issuing a test certificate. A CA that cannot issue certificates would lock out every client.

@@ -114,7 +114,7 @@ pub(super) fn expected_sources(masters: &[MasterReport], layout: Layout) -> BTre
 
 fn group(masters: &[MasterReport]) -> impl Iterator<Item = Members<'_>> {
     let all = || masters.iter().filter_map(|report| Some((report, report.status.as_ref()?)));
-    // A plug-in of 0.3.0 reports no id. Its master most likely belongs to the site that is being upgraded.
+    // A status that 0.3.0 stored has no id, and outlives its master. It most likely belongs to the site that has one.
     let upgraded = all().find_map(|(_, status)| status.site.as_deref());
     let mut sites = BTreeMap::new();
     for (report, status) in all() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_proto::peer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::connection::{self, Link, Rpc};
 use super::{Dialer, STEP_MAX};
@@ -146,7 +146,7 @@ impl Peers {
         self.call(node, deadline, peer::SpaceRequest {}, send).await
     }
 
-    /// Fetches another node's health reports, and measures the round-trip time. Older releases return no reports.
+    /// Fetches another node's health reports, and measures the round-trip time.
     pub(crate) async fn report(
         &self,
         node: u64,
@@ -157,27 +157,18 @@ impl Peers {
         let send = async |mut rpc: Rpc, request| rpc.report(request).await;
         // A large answer that is lost would block the heartbeats on this connection.
         let own_only = !self.tracker.links.is_wide(node);
-        match link.call(peer::ReportRequest { own_only, ..Default::default() }, send).await {
-            Ok(reports) => Ok((reports, sent.elapsed())),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok((Default::default(), sent.elapsed()))
-            }
-            Err(status) => Err(connection::cause(&status)),
-        }
+        let called = link.call(peer::ReportRequest { own_only, ..Default::default() }, send).await;
+        Ok((called.map_err(|status| connection::cause(&status))?, sent.elapsed()))
     }
 
-    /// Sends these events to another node and returns that node's events; `None` if the call fails. An older release
-    /// has no events.
+    /// Sends these events to another node and returns that node's events; `None` if the call fails.
     pub(crate) async fn exchange_events(
         &self,
         node: u64,
         events: Vec<peer::Event>,
     ) -> Option<Vec<peer::Event>> {
         let send = async |mut rpc: Rpc, request| rpc.events(request).await;
-        match self.shared_link(node).call(peer::EventsRequest { events }, send).await {
-            Ok(answer) => Some(answer.events),
-            Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
-        }
+        Some(self.shared_link(node).call(peer::EventsRequest { events }, send).await.ok()?.events)
     }
 
     /// Asks the node at `endpoint` for its identity, without introducing this node in the `Hello` message.
@@ -239,8 +230,7 @@ impl Link {
     /// Sends this many bytes, which the member sends back. Returns whether the member has answered.
     pub(crate) async fn echoes(&self, bytes: usize) -> bool {
         let request = peer::ReportRequest { own_only: true, padding: vec![0; bytes].into() };
-        let called = self.call(request, async |mut rpc: Rpc, request| rpc.report(request).await);
-        called.await.err().is_none_or(|status| status.code() == Code::Unimplemented)
+        self.call(request, async |mut rpc: Rpc, request| rpc.report(request).await).await.is_ok()
     }
 }
 

@@ -182,10 +182,7 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 impl Received {
     /// Fails with `StorageFull` if the announced size does not fit. Blocks for disk IO.
     pub(crate) fn begin(header: peer::SnapshotHeader, store: StateStore) -> io::Result<Received> {
-        // Older leaders announce no size.
-        if header.disk_bytes > 0 {
-            store.reserve(header.disk_bytes)?;
-        }
+        store.reserve(header.disk_bytes)?;
         Ok(Received {
             vote: convert::vote_from_wire(header.vote).map_err(damaged)?,
             meta: codec::decode("snapshot metadata", &header.meta)?,

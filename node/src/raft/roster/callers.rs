@@ -22,10 +22,11 @@ pub(crate) struct Caller {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// The caller's boot count and nonce. The count is 0 if the caller is in doubt (on a copied directory), or if it
-    /// runs a release that does not count boots.
+    /// The caller's boot count and nonce. The count is 0 if the caller is in doubt (on a copied directory).
     pub(crate) start: Start,
-    /// The target's id and incarnation; `None` for releases that do not send these.
+    /// The highest feature level that the caller supports; 0 if it does not say.
+    pub(crate) level: u64,
+    /// The target's id and incarnation. A `Hello` has no target.
     pub(crate) to: Option<(u64, u64)>,
 }
 
@@ -38,10 +39,8 @@ pub(crate) enum Unwelcome {
     NotMeant { own: u64, meant: u64 },
     #[error("other-node: the call is for another data directory of n{own}")]
     OtherIncarnation { own: u64 },
-    #[error(
-        "old-release: the call does not name its target node; this cluster needs a newer release"
-    )]
-    NoTarget,
+    #[error("old-release: n{0} runs a release that is too old for this cluster")]
+    OldRelease(u64),
     #[error(
         "in-doubt: n{0} runs on a moved directory and does not vote until the others have a leader"
     )]
@@ -82,10 +81,10 @@ impl Roster {
                 Err(Unwelcome::OtherIncarnation { own })
             }
             Some(_) => self.admit_member(caller, leads),
-            None => match self.admit_member(caller, leads) {
-                Ok(()) if self.is_strict() => Err(Unwelcome::NoTarget),
-                admitted => admitted,
-            },
+            None => {
+                self.admit_member(caller, leads)?;
+                Err(Unwelcome::OldRelease(caller.node_id))
+            }
         }
     }
 

@@ -102,11 +102,8 @@ impl Roster {
         if expected.is_some_and(|expected| expected != answer.incarnation) {
             return Err(Stranger::OtherDirectory { endpoint, node: meant });
         }
-        if answer.level < 2 {
-            return match self.is_strict() {
-                true => Err(Stranger::OldRelease { node: meant }),
-                false => Ok(()),
-            };
+        if answer.level < level::PEER_MIN {
+            return Err(Stranger::OldRelease { node: meant });
         }
         answer.members.iter().for_each(|member| self.note_elsewhere(member));
         let is_in_doubt = answer.standing.as_ref().is_some_and(|standing| standing.in_doubt);

@@ -47,6 +47,7 @@ fn caller(from: &Roster, to: Option<u64>) -> Caller {
         node_id: own.node_id,
         incarnation: own.incarnation,
         start: Start { starts: own.starts, nonce: own.nonce },
+        level: level::KNOWN.into(),
         to: to.map(|id| (id, 10 + id)),
     }
 }
@@ -65,10 +66,7 @@ fn a_call_is_taken_by_whom_it_is_for_and_nobody_else() {
     let other_directory = Caller { to: Some((2, 99)), ..caller(&one, None) };
     let refused = two.admit(&other_directory, Asks::Store, false);
     assert_eq!(refused, Err(Unwelcome::OtherIncarnation { own: 2 }));
-    // Releases before level 2 send no target id. They are accepted until the whole cluster is upgraded.
-    assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Ok(()));
-    two.be_strict();
-    assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Err(Unwelcome::NoTarget));
+    assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Err(Unwelcome::OldRelease(1)));
 }
 
 #[test]
@@ -125,7 +123,7 @@ fn an_answer_counts_only_from_whom_was_asked() {
     let answer = three.answer(&one.greeting(Some(2)));
     assert!(one.recognise(2, "n2:7481", &answer).is_err());
     assert_eq!(one.endpoints(3), ["n2:7481", "n3:7481"]);
-    let newcomer = peer::HelloResponse { incarnation: 12, level: 2, ..Default::default() };
+    let newcomer = peer::HelloResponse { incarnation: 12, ..Default::default() };
     assert!(matches!(one.recognise(2, "x:1", &newcomer), Err(Stranger::Newcomer { .. })));
 }
 

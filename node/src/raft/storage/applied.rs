@@ -78,6 +78,11 @@ impl Applied {
         self.published().clone()
     }
 
+    /// The feature level of the newest applied state.
+    pub(crate) fn level(&self) -> u32 {
+        self.published().header().level
+    }
+
     /// The newest applied state, and a pin that keeps the state's bodies from being deleted.
     pub(crate) fn pinned(&self) -> (State, Pin) {
         let state = self.published();

@@ -2,12 +2,12 @@
 
 use holdfast_machine::State;
 
-use super::applied::applied_index;
 use crate::store::{DataDir, LogStart, LogStore, StoreError};
 
 /// Opens the log of a directory whose stored state is `state`. Blocks.
+#[cfg_attr(feature = "sim", expect(unused_variables, reason = "simulated logs need no repair"))]
 pub(crate) fn open_log(dir: &DataDir, state: &State) -> Result<(LogStore, LogStart), StoreError> {
-    let opened = LogStore::open(dir, applied_index(state));
+    let opened = LogStore::open(dir);
     #[cfg(not(feature = "sim"))]
     if let Err(damage @ StoreError::Corrupt { .. }) = &opened
         && let Some(at) = state.header().applied
@@ -18,7 +18,7 @@ pub(crate) fn open_log(dir: &DataDir, state: &State) -> Result<(LogStore, LogSta
         match LogStore::repair(dir, at.index, purged.to_vec()) {
             Ok(true) => {
                 tracing::warn!("{damage}; the log was repaired without loss. Check the disk");
-                return LogStore::open(dir, at.index);
+                return LogStore::open(dir);
             }
             Ok(false) => {}
             Err(error) => tracing::error!("{error}"),

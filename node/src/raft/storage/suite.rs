@@ -67,7 +67,7 @@ impl StoreBuilder<TypeConfig, Log, Filling, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, Log, Filling), StorageError<TypeConfig>> {
         let place = tempfile::tempdir().expect("a temporary directory");
         let dir = DataDir::open(place.path(), Arc::new(|_: &str| ())).expect("open the directory");
-        let (log, start) = LogStore::open(&dir, 0).expect("open the log");
+        let (log, start) = LogStore::open(&dir).expect("open the log");
         let (state, rows) = StateStore::open(&dir).expect("open the state");
         let log = Log::new(log, start).expect("an empty log");
         let machine = StateMachine::new(load_state(rows).expect("no rows"), state, log.clone());

@@ -28,10 +28,7 @@ struct OpenLog {
 }
 
 impl LogStore {
-    pub(crate) fn open(
-        dir: &DataDir,
-        _applied_index: u64,
-    ) -> Result<(LogStore, LogStart), StoreError> {
+    pub(crate) fn open(dir: &DataDir) -> Result<(LogStore, LogStart), StoreError> {
         let image = dir.lock().log.clone();
         let start = image.start();
         let open = Arc::new(OpenLog {

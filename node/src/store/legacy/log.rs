@@ -236,7 +236,7 @@ mod tests {
 
     fn assert_whole(path: &Path) {
         let dir = open(path);
-        let (log, start) = LogStore::open(&dir, 999).expect("open");
+        let (log, start) = LogStore::open(&dir).expect("open");
         assert_eq!(
             (start.vote.as_deref(), start.committed.as_deref()),
             (Some(&b"term 3"[..]), Some(&b"position 9"[..]))
@@ -282,7 +282,7 @@ mod tests {
             old.db.insert(&entry_key(1000, 0), &head).expect("insert");
             old.files.write(&format!("{:016x}-{:016x}", 1000, 5), &large).expect("write");
         }
-        let (_log, start) = LogStore::open(&open(temp.path()), 1000).expect("open");
+        let (_log, start) = LogStore::open(&open(temp.path())).expect("open");
         assert!(start.last_entry.is_some_and(|entry| entry == large));
     }
 
@@ -314,7 +314,7 @@ mod tests {
             let is_refused = pages::check(&file, SIZES.segment).is_err();
             refused += u32::from(is_refused);
             if is_refused && refused == 1 {
-                let error = LogStore::open(&open(temp.path()), 0).err().expect("refused");
+                let error = LogStore::open(&open(temp.path())).err().expect("refused");
                 assert!(error.to_string().contains("log/db is damaged"), "{error}");
             }
         }

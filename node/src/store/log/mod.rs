@@ -96,9 +96,8 @@ struct Job {
 impl LogStore {
     /// Opens the log of a data directory, or creates the log if the directory never had one.
     ///
-    /// A directory from an older release is migrated first. `_applied_index` is ignored; it is kept for programs
-    /// written against older releases. Blocks while it reads the log and makes a few syncs.
-    pub fn open(dir: &DataDir, _applied_index: u64) -> Result<(Self, LogStart), StoreError> {
+    /// A directory from an older release is migrated first. Blocks while it reads the log and makes a few syncs.
+    pub fn open(dir: &DataDir) -> Result<(Self, LogStart), StoreError> {
         Self::open_with(dir, TAIL_BYTES_MAX)
     }
 

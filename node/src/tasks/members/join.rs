@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_machine::level;
 use holdfast_machine::trust::SecretHash;
 use openraft::ChangeMembers;
 
@@ -120,7 +121,7 @@ impl Node {
             };
             return Err(Refused::OtherThere { endpoint, found });
         }
-        if hello.level < self.applied.state().header().level {
+        if hello.level < self.applied.level().max(level::PEER_MIN) {
             return Err(Refused::OldRelease(endpoint));
         }
         Ok(hello.nonce)

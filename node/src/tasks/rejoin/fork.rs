@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_machine::level;
 use holdfast_proto::peer;
 use uuid::Uuid;
 
@@ -38,8 +39,8 @@ struct Present {
     id: u64,
     nonce: u64,
     endpoint: String,
-    /// The process's rejoin status; `None` if it runs an older release, which reports no such status.
-    standing: Option<peer::Standing>,
+    /// The process's rejoin status.
+    standing: peer::Standing,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -94,15 +95,17 @@ async fn gather(node: &Node) -> Vec<Present> {
     let (own, roster) = (node.peers.own(), node.peers.roster());
     let answers = greet_all(&node.peers).await.into_iter().filter(|(_, answer)| {
         let incarnation = roster.member(answer.node_id).map(|member| member.incarnation);
-        answer.cluster_id == own.cluster_id && incarnation == Some(answer.incarnation)
+        let is_member =
+            answer.cluster_id == own.cluster_id && incarnation == Some(answer.incarnation);
+        is_member && answer.level >= level::PEER_MIN
     });
     let others = answers.map(|(endpoint, answer)| Present {
         id: answer.node_id,
         nonce: answer.nonce,
         endpoint,
-        standing: answer.standing,
+        standing: answer.standing.unwrap_or_default(),
     });
-    let (endpoint, standing) = (own.peer_endpoint.clone(), Some(describe(node)));
+    let (endpoint, standing) = (own.peer_endpoint.clone(), describe(node));
     let this = Present { id: own.node_id, nonce: own.nonce, endpoint, standing };
     std::iter::once(this).chain(others).collect()
 }
@@ -131,7 +134,8 @@ fn look(node: &Node, present: &[Present]) -> Plan {
 fn plan(present: &[Present]) -> Plan {
     // A node that is starting counts as absent.
     let standings: BTreeMap<u64, &peer::Standing> = (present.iter().rev())
-        .filter_map(|it| Some((it.id, it.standing.as_ref().filter(|it| it.ticket != 0)?)))
+        .filter(|it| it.standing.ticket != 0)
+        .map(|it| (it.id, &it.standing))
         .collect();
     let Some(own) = present.first() else { return Plan::Nothing };
     let voters = standings.get(&own.id).map(|own| voters_of(own)).unwrap_or_default();
@@ -143,16 +147,13 @@ fn plan(present: &[Present]) -> Plan {
         return Plan::Nothing;
     }
     let answers = |id| present.iter().filter(move |it| it.id == id);
-    let old = ids(&|id| answers(id).any(|it| it.standing.is_none()));
-    let missing = ids(&|id| !standings.contains_key(&id) && !old.contains(&id));
+    let missing = ids(&|id| !standings.contains_key(&id));
     let twins = ids(&|id| answers(id).map(|it| it.nonce).collect::<BTreeSet<_>>().len() > 1);
     let wait = |what: &str, ids: &[u64]| {
         Plan::Wait(format!("the moved directories ({}) wait {what} {}", names(&copies), names(ids)))
     };
     if !missing.is_empty() {
         return wait("for", &missing);
-    } else if !old.is_empty() {
-        return wait("for an upgrade to this release of", &old);
     } else if !twins.is_empty() {
         return wait("until only one process runs as", &twins);
     }
@@ -185,7 +186,7 @@ fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
 }
 
 fn is_steady(present: &[Present], since: Instant) -> bool {
-    let are_copies = present.iter().flat_map(|it| &it.standing).all(|it| it.in_doubt);
+    let are_copies = present.iter().all(|it| it.standing.in_doubt);
     since.elapsed() >= if are_copies { STEADY_COPIES } else { STEADY_UNMOVED }
 }
 
@@ -196,7 +197,6 @@ fn decide(node: &Node, present: &[Present]) -> Fork {
     let mut fork =
         Fork { from, to, founder: own.node_id, term: 0, index: 0, guests: BTreeMap::new() };
     for Present { id, endpoint, standing, .. } in present {
-        let Some(standing) = standing else { continue };
         let (term, index) = last(standing);
         fork.term = fork.term.max(standing.progress.map_or(0, |it| it.term).max(term) + 1);
         fork.index = fork.index.max(index + 1);
@@ -237,13 +237,13 @@ mod tests {
                 voters: vec![peer::Voters { node_ids: node_ids.clone() }],
                 ..Default::default()
             };
-            Present { id, standing: Some(standing), ..Present::default() }
+            Present { id, standing, ..Present::default() }
         };
         (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(present).collect()
     }
 
     fn of(present: &mut [Present], id: usize) -> &mut peer::Standing {
-        present[id - 1].standing.as_mut().expect("a standing")
+        &mut present[id - 1].standing
     }
 
     fn ends_at(term: u64, index: u64) -> Option<peer::Progress> {
@@ -295,12 +295,5 @@ mod tests {
         let mut present = voters("ccu");
         present.push(Present { nonce: 7, ..present[1].clone() });
         assert!(waits(&present, "only one process runs as n2"));
-    }
-
-    #[test]
-    fn an_older_release_must_be_upgraded_first() {
-        let mut present = voters("ccu");
-        present[2].standing = None;
-        assert!(waits(&present, "an upgrade to this release of n3"));
     }
 }

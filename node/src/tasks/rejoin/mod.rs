@@ -19,6 +19,7 @@ pub(crate) mod fork;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_machine::level;
 use holdfast_proto::peer;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -50,6 +51,8 @@ pub(crate) enum Unfit {
     Replaced(String),
     /// The node runs on a copy of a data directory, and the original node still answers at this endpoint.
     Copy(String),
+    /// This member runs a release below the floor, and the cluster has not gone on without it.
+    OldRelease(u64),
 }
 
 /// Warns if several members are recorded at one address. Before feature level 2, one answer from that address counted
@@ -106,6 +109,10 @@ fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<
         return Err(Unfit::Removed);
     }
     let (own, roster) = (peers.own(), peers.roster());
+    let is_old = answer.level < level::PEER_MIN && roster.member(answer.node_id).is_some();
+    if is_old && roster.is_below_floor() {
+        return Err(Unfit::OldRelease(answer.node_id));
+    }
     let is_twin = answer.incarnation == own.incarnation && answer.nonce != own.nonce;
     if is_twin && roster.trust() == Trust::None && !is_waiting_copy(answer) {
         return Err(Unfit::Copy(endpoint.to_owned()));

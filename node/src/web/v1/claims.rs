@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use holdfast_machine::level;
 use holdfast_machine::limits::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use holdfast_machine::masters::Master;
 use serde_json::json;
@@ -47,9 +46,6 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     }
     let end = (!wait.is_zero()).then(|| runtime::now() + wait);
     let standing = turn.standing().await?;
-    if standing.level < level::MOVES {
-        return Err(call.node().upgrade_pending().into());
-    }
     if standing.source.is_none() {
         query::refuse_stray("change source", &turn.source)?;
     }

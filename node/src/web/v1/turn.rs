@@ -39,8 +39,6 @@ pub(super) struct Turn<'a> {
 /// What one linearizable read shows of a turn.
 pub(super) struct Standing {
     pub(super) revision: u64,
-    /// The cluster's feature level.
-    pub(super) level: u32,
     pub(super) master: Option<Master>,
     pub(super) source: Option<ChangeSource>,
     /// The master's live lease, if this turn has opened it.
@@ -101,8 +99,8 @@ impl Turn<'_> {
             (Some(source), Some(lease)) => self.place(&state, source, lease)?,
             (None, _) | (_, None) => Place::Outside,
         };
-        let (revision, level) = (state.header().revision, state.header().level);
-        Ok(Standing { revision, level, master, source, lease, place })
+        let revision = state.header().revision;
+        Ok(Standing { revision, master, source, lease, place })
     }
 
     /// Opens the turn's lease. Returns `None` if another request has just opened a lease of the master.
