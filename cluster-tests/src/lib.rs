@@ -24,7 +24,7 @@
 //!   lines of each node's log.
 //!
 //! # Environment
-//! - `HOLDFAST_BINARY`, or its older name `HOLDFAST_BIN`: the program to test. By default, Cargo builds it.
+//! - `HOLDFAST_BINARY`: the program to test. By default, Cargo builds it.
 //! - `HOLDFAST_SCALE`: `timed` enforces the promised time limits. `full` also runs the workloads at full size.
 //! - `HOLDFAST_SKIPS`: a file to which [`skip()`] appends. Under `CI=true` a skip is a failure.
 //! - `HOLDFAST_FIGURES`: a file to which [`report`] appends.
@@ -69,7 +69,7 @@ pub use elections::{as_flags, slow_elections, without_elections};
 pub use faults::Faults;
 pub use holdfast_network::Network;
 pub use node::{NodeProcess, serve_args};
-pub use programs::{creator, holdfast, released, saver, stand_in};
+pub use programs::{creator, holdfast, previous_release, released, releases, saver, stand_in};
 pub use prometheus::Prometheus;
 pub use proxy::{Flow, Proxy};
 pub use recorder::{Record, Recorder, boot_us, micros};

@@ -14,12 +14,10 @@ use crate::skip::{record, skip};
 /// If the named program is missing, or the build fails.
 pub fn holdfast() -> anyhow::Result<PathBuf> {
     static BUILT: OnceLock<anyhow::Result<PathBuf>> = OnceLock::new();
-    for variable in ["HOLDFAST_BINARY", "HOLDFAST_BIN"] {
-        if let Some(named) = std::env::var_os(variable).filter(|named| !named.is_empty()) {
-            let path = workspace().join(named);
-            ensure!(path.is_file(), "{variable} names {}, which is not a file", path.display());
-            return Ok(path);
-        }
+    if let Some(named) = std::env::var_os("HOLDFAST_BINARY").filter(|named| !named.is_empty()) {
+        let path = workspace().join(named);
+        ensure!(path.is_file(), "HOLDFAST_BINARY names {}, which is not a file", path.display());
+        return Ok(path);
     }
     BUILT.get_or_init(build).as_ref().cloned().map_err(|error| anyhow!("{error:#}"))
 }
@@ -50,6 +48,18 @@ fn build() -> anyhow::Result<PathBuf> {
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
+}
+
+/// The versions of all releases, oldest first.
+pub fn releases() -> impl Iterator<Item = &'static str> {
+    let lines = include_str!("../../.config/releases.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').next())
+}
+
+/// The version of the last release. Tests run no older program.
+#[must_use]
+pub fn previous_release() -> &'static str {
+    releases().last().expect("there is a release")
 }
 
 /// Returns the path of the `holdfast` binary that `scripts/dev/old-binaries` provides for the release `version`. If the

@@ -531,13 +531,6 @@ impl Cluster {
         let program = self.options.program.clone().map_or_else(crate::holdfast, Ok)?;
         let ended = std::process::Command::new(program).env_clear().args(args).output()?;
         let said = String::from_utf8_lossy(&ended.stderr);
-        if said.contains("unrecognized subcommand") {
-            // The program is release 0.1.0, which uses `serve --form` instead of the command `form`.
-            let mut args = serve_args(&node, &self.options);
-            args.push("--form".to_owned());
-            node.lock().set_args(args);
-            return Ok(());
-        }
         ensure!(ended.status.success(), "holdfast form: {said}");
         Ok(())
     }

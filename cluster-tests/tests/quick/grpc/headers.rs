@@ -19,6 +19,7 @@ async fn answers_and_errors_say_who_answers_and_who_leads() -> anyhow::Result<()
         let Some(header) = found.header else { anyhow::bail!("a response without a header") };
         ensure!(header.revision >= found.mod_revision, "the read is not older than the write");
         ensure!(header.node_id > 0 && header.leader_id > 0 && header.term > 0, "{header:?}");
+        ensure!(header.level == holdfast_machine::level::KNOWN, "{header:?}");
         ensure!(header.leader_endpoint.starts_with("127.0.0.1:"), "{header:?}");
 
         let Err(refused) = raw.set(object + 1000, "key", b"1").await else {

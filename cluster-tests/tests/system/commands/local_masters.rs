@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Child, Ended, HANG, User, released, wait_for};
+use holdfast_cluster_tests::{Child, Ended, HANG, User, wait_for};
 
 use super::local_cluster::script;
 
@@ -30,9 +30,6 @@ async fn masters_fail_over_and_come_back() -> anyhow::Result<()> {
     script(&local, "up -n 1 --base-port 0 --masters 2")?;
     local.run("up --masters 2")?.refused(9, "already-up", "")?;
     ensure!(local.ok("ps -o jsonl")?.lines().count() == 1, "only the node");
-    if let Some(old) = released("0.7.0")? {
-        Ended::of(local.command(old).arg("ps"), HANG)?.ok()?;
-    }
     jobs(&local, "master-a", 0).await?;
     let failover = local.json("local failover")?;
     let [from, to] = ["from", "to"].map(|key| failover[key].as_str().unwrap_or_default());

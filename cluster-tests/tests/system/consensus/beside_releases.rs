@@ -1,10 +1,12 @@
-//! Nearby nodes fail over, and recover from a partition, as fast as those of earlier releases in the same run.
+//! Nearby nodes fail over, and recover from a partition, as fast as those of the previous release in the same run.
 // guarantee: leader-failover, distant-nodes
 
 use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, Options, Percentiles, millis, released, report, scale};
+use holdfast_cluster_tests::{
+    Cluster, Options, Percentiles, millis, previous_release, released, report, scale,
+};
 use tokio::time::{Instant, sleep};
 
 #[derive(Clone, Copy, Debug)]
@@ -16,21 +18,15 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
-async fn failovers_are_as_fast_as_in_0_3_0() -> anyhow::Result<()> {
-    compare_failovers("0.3.0", &[Fault::Killed, Fault::Frozen], false).await
+async fn failovers_are_as_fast_as_before() -> anyhow::Result<()> {
+    compare_failovers(&[Fault::Killed, Fault::Frozen], false).await?;
+    compare_failovers(&[Fault::CutOff], true).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it measures time, so scripts/dev/full-size runs it"]
-async fn failovers_are_as_fast_as_in_0_9_0() -> anyhow::Result<()> {
-    compare_failovers("0.9.0", &[Fault::Killed, Fault::Frozen], false).await?;
-    compare_failovers("0.9.0", &[Fault::CutOff], true).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures time, so scripts/dev/full-size runs it"]
-async fn a_long_partition_ends_as_fast_as_in_0_9_0() -> anyhow::Result<()> {
-    let Some([old, new]) = start_beside("0.9.0", true).await? else { return Ok(()) };
+async fn a_long_partition_ends_as_fast_as_before() -> anyhow::Result<()> {
+    let Some([old, new]) = start_beside(true).await? else { return Ok(()) };
     let (mut before, mut now) = (Vec::new(), Vec::new());
     for _ in 0..scale(3, 1) {
         let took = tokio::try_join!(recover(&old), recover(&new))?;
@@ -38,14 +34,14 @@ async fn a_long_partition_ends_as_fast_as_in_0_9_0() -> anyhow::Result<()> {
         now.push(took.1);
     }
     let [before, now] = [before, now].map(Percentiles::of);
-    report("heal to first write, after a minute", format!("0.9.0: {before}; now: {now}"));
+    report("heal to first write, after a minute", format!("before: {before}; now: {now}"));
     // So few rounds leave the spread of one election timeout.
     ensure!(now.median() < before.median() + millis(300), "{before}; {now}");
     tokio::try_join!(old.finish(), new.finish()).map(drop)
 }
 
-async fn compare_failovers(release: &str, faults: &[Fault], network: bool) -> anyhow::Result<()> {
-    let Some(clusters) = start_beside(release, network).await? else { return Ok(()) };
+async fn compare_failovers(faults: &[Fault], network: bool) -> anyhow::Result<()> {
+    let Some(clusters) = start_beside(network).await? else { return Ok(()) };
     for &fault in faults {
         let mut took = [Vec::new(), Vec::new()];
         for _ in 0..21 {
@@ -54,10 +50,7 @@ async fn compare_failovers(release: &str, faults: &[Fault], network: bool) -> an
             }
         }
         let [before, now] = took.map(Percentiles::of);
-        report(
-            &format!("leader {fault:?} on loopback"),
-            format!("{release}: {before}; now: {now}"),
-        );
+        report(&format!("leader {fault:?} on loopback"), format!("before: {before}; now: {now}"));
         ensure!(now.median() < before.median() * 5 / 4 + millis(10), "{before}; {now}");
     }
     for cluster in clusters {
@@ -66,9 +59,9 @@ async fn compare_failovers(release: &str, faults: &[Fault], network: bool) -> an
     Ok(())
 }
 
-/// A cluster of the release, and one of this source.
-async fn start_beside(release: &str, network: bool) -> anyhow::Result<Option<[Cluster; 2]>> {
-    let Some(release) = released(release)? else { return Ok(None) };
+/// A cluster of the previous release, and one of this source.
+async fn start_beside(network: bool) -> anyhow::Result<Option<[Cluster; 2]>> {
+    let Some(release) = released(previous_release())? else { return Ok(None) };
     let start = |program| {
         Cluster::start(3, Options { program, network, hide_endpoints: true, ..Options::electing() })
     };

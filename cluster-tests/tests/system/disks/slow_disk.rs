@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{Object, Store as _};
 use holdfast_cluster_tests::{
-    HANG, Memory, Options, Percentiles, bound, http, is_timed, millis, noise, released, report,
-    scale, store_at, timed,
+    HANG, Memory, Options, Percentiles, bound, http, is_timed, millis, noise, previous_release,
+    released, report, scale, store_at, timed,
 };
 use holdfast_proto::v1::MemberState;
 
@@ -112,10 +112,11 @@ async fn the_backlog_of_a_slow_state_store_stays_on_disk() -> anyhow::Result<()>
     ensure!(growing.max(starting) < before + GROWTH_MIB_MAX, "{figures}");
     // Only an optimised program can be compared with a release.
     if is_timed()
-        && let old @ Some(_) = released("0.5.0")?
+        && let old @ Some(_) = released(previous_release())?
     {
         let [_, was_growing, was_starting] = memory_with_backlog(old, mib).await?;
-        let figures = format!("{figures}; 0.5.0 needs {was_growing} and {was_starting}");
+        let figures =
+            format!("{figures}; the previous release needs {was_growing} and {was_starting}");
         report(&format!("a follower's backlog of {mib} MiB"), &figures);
         ensure!(
             growing * 10 <= was_growing * 11 && starting * 10 <= was_starting * 11,

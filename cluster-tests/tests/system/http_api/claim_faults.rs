@@ -1,11 +1,11 @@
-//! Masters over HTTP through a partition, a dead node, a restore, a full queue, and an upgrade.
+//! Masters over HTTP through a partition, a dead node, a restore, and a full queue.
 // guarantee: http-masters
 
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures::{StreamExt as _, TryStreamExt as _};
-use holdfast_cluster_tests::{Cluster, LONG_TTL, Options, holdfast, lease, released};
+use holdfast_cluster_tests::{Cluster, LONG_TTL, Options, lease};
 use serde_json::json;
 
 use super::Caller;
@@ -130,37 +130,4 @@ async fn a_full_queue_refuses_a_further_waiter() -> anyhow::Result<()> {
     ensure!(last.release()?);
     assert_eq!(further.take(QUEUE)?.conflict()?, queued);
     cluster.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn one_upgraded_node_serves_masters_beside_nodes_of_0_10_0() -> anyhow::Result<()> {
-    let Some(cluster) = with_one_new_follower("0.10.0").await? else { return Ok(()) };
-    let (old, new) = (Caller::of(&cluster, 0), Caller::of(&cluster, 2));
-    let turn = Turn::new(&new, "git", "a");
-    turn.at(&old).take(QUEUE)?.refusal(404)?;
-    turn.renew(turn.take(QUEUE)?.fence()?)?.fence()?;
-    assert_eq!(picture(&old, "git")?, json!(["a", [], ["a"]]));
-    ensure!(turn.release()?);
-    cluster.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_without_planned_moves_opens_no_lease() -> anyhow::Result<()> {
-    let Some(cluster) = with_one_new_follower("0.8.0").await? else { return Ok(()) };
-    let caller = Caller::of(&cluster, 2);
-    let refused = Turn::new(&caller, "git", "a").take(QUEUE)?;
-    ensure!(refused.refusal(503)? == "not-ready" && refused.body.contains("UPGRADE_PENDING"));
-    assert_eq!(picture(&caller, "git")?, json!([null, null, []]));
-    cluster.finish().await
-}
-
-/// Starts three nodes of a release, and upgrades the last one. Returns `None` if the release is missing.
-async fn with_one_new_follower(release: &str) -> anyhow::Result<Option<Cluster>> {
-    let program @ Some(_) = released(release)? else { return Ok(None) };
-    let cluster = Cluster::start(3, Options { program, ..Options::electing() }).await?;
-    cluster.stop(2).await?;
-    cluster.set_program(2, holdfast()?);
-    cluster.start_node(2)?;
-    cluster.settled().await?;
-    Ok(Some(cluster))
 }

@@ -1,8 +1,8 @@
-//! Tests the HTTP API with a lost quorum, a new leader, a restart, a restore, and a node of an older release.
+//! Tests the HTTP API with a lost quorum, a new leader, a restart, and a restore.
 // guarantee: http-matches-openapi, three-outcomes
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 
 use super::{Caller, expect};
 
@@ -102,30 +102,4 @@ async fn a_node_that_waits_to_join_refuses_every_method_in_json() -> anyhow::Res
     let foreign = caller.ask("GET /v1/status", &["Host: foreign.example"], "")?;
     ensure!(foreign.refusal(403)? == "foreign-host");
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn beside_a_node_of_0_2_0_it_reads_and_writes_after_the_upgrade() -> anyhow::Result<()> {
-    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
-    let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
-    cluster.succeed(&["state", "set", "job", "k", "1"])?;
-    let upgrade = async |index| {
-        cluster.kill(index);
-        cluster.set_program(index, holdfast()?);
-        cluster.start_node(index)?;
-        cluster.settled().await
-    };
-    upgrade(1).await?;
-    let (caller, value) = (Caller::of(&cluster, 1), "/v1/state?object=job&key=k");
-    ensure!(expect(&caller, 200, &format!("GET {value}"), &[], "")?.body == "1");
-    ensure!(caller.ask("GET /v1/status", &[], "")?.json()?["voters"] == 2);
-    let put = format!("PUT {value}&timeout=1m");
-    for (line, body) in [(&*put, "2"), ("POST /v1/lock?name=a&ttl=1s&timeout=1m", "")] {
-        let refused = caller.ask(line, &[], body)?;
-        ensure!(refused.refusal(503)? == "not-ready" && refused.body.contains("UPGRADE_PENDING"));
-    }
-    upgrade(0).await?;
-    let is_written = async || caller.ask(&put, &[], "2").ok().filter(|it| it.status == 200);
-    cluster.wait("the write is taken", is_written).await?;
-    cluster.finish().await
 }

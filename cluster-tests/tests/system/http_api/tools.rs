@@ -2,9 +2,10 @@
 // guarantee: single-use-join, no-leaked-secrets
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, Options, Prometheus, holdfast, released};
+use holdfast_cluster_tests::{Cluster, Prometheus};
 
 use super::run;
+use crate::system::upgrades::frozen::secured_by_0_2_0;
 
 /// Shell function that runs curl and prints the HTTP status code, or `000` if there is no answer.
 const STATUS: &str = "status() { curl -s -o /dev/null -w '%{http_code} ' \"$@\" || true; }";
@@ -20,11 +21,10 @@ for name in sys.argv[2:]:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<()> {
-    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
-    let cluster =
-        Cluster::start(1, Options { program, secured: true, ..Options::electing() }).await?;
+    let cluster = secured_by_0_2_0().await?;
+    cluster.start_node(0)?;
+    cluster.leader().await?;
     run(&cluster, "holdfast clients add ci --format curl")?;
-    cluster.set_program(0, holdfast()?);
     let endpoint = cluster.endpoint(0);
     // Nodes connect to their advertised address, so these addresses stay on loopback.
     for (advertised, allowed, expected) in [

@@ -4,7 +4,9 @@
 // guarantee: no-cross-site-access
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{Cluster, NodeProcess, Options, http, ports, released, report};
+use holdfast_cluster_tests::{
+    Cluster, NodeProcess, Options, http, ports, previous_release, released, report,
+};
 use holdfast_proto::{peer, v1};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
@@ -37,7 +39,7 @@ async fn every_path_of_a_running_and_a_waiting_node_is_guarded() -> anyhow::Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_client_works_through_an_alias() -> anyhow::Result<()> {
-    let Some(program) = released("0.3.0")? else { return Ok(()) };
+    let Some(program) = released(previous_release())? else { return Ok(()) };
     let cluster = Cluster::start(1, Options { hide_endpoints: true, ..Options::default() }).await?;
     // The resolver reads this as 127.0.0.1 without DNS. To the node, it is an unknown name.
     let alias = cluster.endpoint(0).replace("127.0.0.1", "127.1");

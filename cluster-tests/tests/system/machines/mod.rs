@@ -65,7 +65,7 @@ pub(crate) fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     machine.serve(&[&["--peer-addr", &machine.peer_endpoint()], more].concat())
 }
 
-/// Returns the `--peer-addr` flag for this machine. The old release cannot work out its peer address without the flag.
+/// Returns the `--peer-addr` flag for this machine.
 pub(crate) fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }

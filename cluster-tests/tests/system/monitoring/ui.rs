@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
+use holdfast_cluster_tests::{Cluster, HANG, holdfast};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
@@ -154,11 +154,4 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     cluster.kill_all();
     ui.shows(&cluster, &tab, 502, "Connection refused").await?;
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_an_older_release_have_no_page() -> anyhow::Result<()> {
-    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
-    let cluster = Cluster::start(1, Options { program, ..Options::default() }).await?;
-    cluster.run("ui --no-open")?.fails(5, &["upgrade one node"])
 }

@@ -7,13 +7,9 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{Object, make_store};
 use holdfast_client::{Credential, LockOptions};
-use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, NodeProcess, Options, released, wait_for, without_elections,
-};
-use holdfast_proto::v1;
+use holdfast_cluster_tests::{Cluster, Ended};
 
 use super::{add, audited, client, is_private, text};
-use crate::support::wire::Wire;
 
 /// Runs a read command with this credential file.
 fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<Ended> {
@@ -72,11 +68,16 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
     cluster.succeed(&["clients", "add", "ci", "--file", text(&new)])?;
     is_void(&cluster, ci.path()).await?;
 
+    // A leaked credential can be rotated while a member is down, and stays void when the member is back.
     let away = cluster.follower().await?;
     cluster.kill(away);
     std::fs::remove_file(&old)?;
-    cluster.refused("clients rotate ci --file @/old", 5, "refused", "does not answer")?;
-    ensure!(!old.exists(), "a useless file is left");
+    cluster.ok("clients rotate ci --file @/old")?;
+    cluster.ok("clients rotate ci --finish")?;
+    cluster.start_node(away)?;
+    cluster.settled().await?;
+    let at_away = format!("state list --credential @/new --endpoints {}", cluster.endpoint(away));
+    cluster.refused(&at_away, 5, "unauthenticated", "rotated")?;
     cluster.finish().await
 }
 
@@ -108,32 +109,6 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
         stolen.write(&path)?;
         is_void(&cluster, &path).await?;
     }
-    cluster.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_waits_for_the_upgrade_of_all_members() -> anyhow::Result<()> {
-    let program @ Some(_) = released("0.2.0")? else { return Ok(()) };
-    let cluster =
-        Cluster::start(2, Options { secured: true, program, ..Options::default() }).await?;
-    cluster.kill(1);
-    let mut upgraded =
-        NodeProcess::new(cluster.serve_args(1), without_elections(), &cluster.dir().join("log"))?;
-    upgraded.start()?;
-    let (admin, name) = (cluster.credential().context("secured")?, || "admin".to_owned());
-    wait_for("the upgraded node is ready", HANG, async || {
-        cluster.status(1).await.ok().filter(|it| it.ready)
-    })
-    .await?;
-    let wire = Wire::of(&cluster, 1, &admin).await?;
-    let rotate = v1::RotateCredentialRequest { name: name(), token_hash: vec![1; 32] };
-    for status in [
-        wire.status("v1.Trust/RotateCredential", rotate).await,
-        wire.status("v1.Trust/FinishRotation", v1::FinishRotationRequest { name: name() }).await,
-    ] {
-        ensure!(status.message().contains("upgrade all nodes"), "{status}");
-    }
-    upgraded.kill();
     cluster.finish().await
 }
 

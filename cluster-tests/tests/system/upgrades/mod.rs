@@ -1,7 +1,9 @@
-//! The data and the nodes of every release work with this version.
+//! The data of every release, and the nodes of the previous one, work with this version.
 // guarantee: old-data-opens
 
-mod fences;
+mod floor;
+pub(crate) mod frozen;
+mod full_stop;
 mod migration;
 mod mixed;
 mod old_data;

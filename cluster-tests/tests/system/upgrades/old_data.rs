@@ -1,11 +1,9 @@
-//! A data directory written by the first released program (0.1.0) opens without loss.
+//! The data directories and backups of all releases open without loss.
 //!
-//! `cluster-tests/data/0.1.0.tar.gz` holds the data directory of a killed node of that release, and `0.1.0.txt`
-//! lists the data in it. These files never change, and each release gets separate files. If an archive is missing and
-//! `UPDATE_GOLDENFILES=1` is set, the test runs the released program to create the archive.
+//! `cluster-tests/data/README.md` describes the frozen files, and says how to record those of a new release.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +13,14 @@ use futures::TryStreamExt as _;
 use holdfast_client::persistence::{ClusterStore, Filter, Object, Store as _};
 use holdfast_client::{Client, ClientConfig, Row};
 use holdfast_cluster_tests::{
-    Ended, HANG, NodeProcess, connect, holdfast, patient, ports, released, serve_args, wait_for,
+    Ended, HANG, NodeProcess, connect, holdfast, patient, ports, released, releases, serve_args,
+    wait_for,
 };
 use holdfast_proto::v1;
+use holdfast_proto::v1::upload_request::Staged;
+use rustix::process::Signal;
 
+use super::frozen::{adopt, archive, tar, unpack};
 use crate::support::raw::Raw;
 
 /// The node's advertised address. Nothing listens there, so clients keep using the endpoint that the test gave them.
@@ -29,16 +31,31 @@ const LARGE_BYTES: usize = 200 << 10;
 const SESSION_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Name and class of the object that the session in the archived directory writes to.
 const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The ids of: a lease that owns a change source, a lease queued for that source, an open upload, the upload's object.
+type Open = [u64; 4];
+
+// guarantee: old-data-opens
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_every_release_opens_whole() -> anyhow::Result<()> {
+    for release in releases() {
+        let (name, dir) = (format!("{release}-busy"), tempfile::tempdir()?);
+        if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive(&name).exists() {
+            record(&released(release)?.context("its program")?, &archive(&name)).await?;
+        }
+        unpack(&name, dir.path()).context("cluster-tests/data/README.md says how to record it")?;
+        adopt(&dir.path().join("data"))?;
+        is_whole(dir.path(), "--form").await.context(release)?;
+    }
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data");
-    let (archive, contents) = (data.join("0.1.0.tar.gz"), data.join("0.1.0.txt"));
-    if let Some(program) = to_record("0.1.0", &archive)? {
-        record(&program, &archive, &contents).await?;
-    }
-    let dir = tempfile::tempdir()?;
-    tar(&["-xzf", &archive.to_string_lossy(), "-C", &dir.path().to_string_lossy()])?;
+    let (contents, dir) = (data.join("0.1.0.txt"), tempfile::tempdir()?);
+    unpack("0.1.0", dir.path())?;
     // `--moved` is needed because the directory was unpacked from an archive.
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
     node.answers_again().await?;
@@ -63,9 +80,9 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
-    let archive = data.join("0.1.0.tar.gz").to_string_lossy().into_owned();
+    let archive = archive("0.1.0").to_string_lossy().into_owned();
     let root = dir.path().to_string_lossy();
-    tar(&["-xzf", &archive, "-C", &root])?;
+    unpack("0.1.0", dir.path())?;
     let succeed = |line: &str| {
         let ended = Command::new(holdfast()?).args(line.split(' ')).current_dir(&dir).output()?;
         ensure!(ended.status.success(), "{line}: {ended:?}");
@@ -81,97 +98,87 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_5_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.5.0").await
-}
-
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_6_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.6.0").await
-}
-
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_7_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.7.0").await
-}
-
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_8_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.8.0").await
-}
-
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_9_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.9.0").await
-}
-
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_10_0_opens_whole() -> anyhow::Result<()> {
-    opens_whole("0.10.0").await
-}
-
-async fn opens_whole(release: &str) -> anyhow::Result<()> {
-    let Some(old) = released(release)? else { return Ok(()) };
-    let dir = tempfile::tempdir()?;
-    let mut node = Node::start(&old, dir.path(), "--form").await?;
-    node.fill().await?;
-    let contents = node.contents().await?;
-    node.process.kill();
-    ensure!(Node::start(&holdfast()?, dir.path(), "--form").await?.contents().await? == contents);
-    Ok(())
-}
-
-/// The way back after the last node was upgraded, as in `docs/operating/upgrading.md`.
-// guarantee: old-data-opens
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_with_format_3_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
-    let Some(old) = released("0.4.0")? else { return Ok(()) };
-    let dir = tempfile::tempdir()?;
-    let run_old =
-        |line: &str| Ended::of(Command::new(&old).args(line.split(' ')).current_dir(&dir), HANG);
-    let mut node = Node::start(&old, dir.path(), "--form").await?;
-    node.fill().await?;
-    let contents = node.contents().await?;
-    run_old(&format!("backup file --endpoints {}", node.endpoint))?.ok()?;
-    node.process.kill();
-    let mut node = Node::start(&holdfast()?, dir.path(), "--form").await?;
+/// Starts a node on an unpacked `busy` archive, and checks its data and its open work.
+pub(super) async fn is_whole(dir: &Path, how: &str) -> anyhow::Result<()> {
+    let (contents, [owner, waiter, upload_id, id]): (String, Open) =
+        serde_json::from_slice(&std::fs::read(dir.join("expected.json"))?)?;
+    let node = Node::start(&holdfast()?, dir, how).await?;
+    node.answers_again().await?;
     ensure!(node.contents().await? == contents);
-    node.process.kill();
-    run_old("serve --data-dir data --client-addr 127.0.0.1:0 --peer-addr 127.0.0.1:0")?
-        .fails(8, &["newer-format"])?;
-    std::fs::remove_dir_all(dir.path().join("data"))?;
-    run_old("restore file --data-dir data")?.ok()?;
-    ensure!(Node::start(&old, dir.path(), "--moved").await?.contents().await? == contents);
+    let (client, mut raw) = (node.client(), node.raw().await?);
+    client.masters().close_lease(owner).await?;
+    let source = client.change_sources().get(raw.source("busy").await?).await?;
+    ensure!(source.and_then(|source| source.claimant?.lease) == Some(waiter), "the queue is lost");
+    let commit = v1::CommitUploadRequest {
+        context: raw.context(),
+        upload_id,
+        objects: 1,
+        ..Default::default()
+    };
+    raw.objects.commit_upload(commit).await?;
+    ensure!(node.store().load(id.to_string().parse()?).await?.root().body == lines("staged"));
     Ok(())
 }
 
-/// Returns the binary of release `version`, if available, when `UPDATE_GOLDENFILES` is set and `archive` is missing.
-pub(super) fn to_record(version: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
-    if is_wanted { released(version) } else { Ok(None) }
-}
-
-/// Fills a directory using the released program, and records its contents.
-async fn record(program: &Path, archive: &Path, contents: &Path) -> anyhow::Result<()> {
+/// Runs a release's program to fill a data directory, and archives it.
+async fn record(program: &Path, archive: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
+    // Fill in two parts. The clean stop saves the first part in the state store; the second stays in the Raft log.
     node.fill().await?;
-    std::fs::write(contents, node.contents().await?)?;
+    node.process.signal(Signal::TERM)?;
+    node.process.wait_end(HANG)?;
+    let mut node = Node::start(program, dir.path(), "--form").await?;
+    let open = begin_work(&node).await?;
+    hold_lock(&node, "nightly", None).await?;
+    hold_lock(&node, "weighted", Some(3)).await?;
+    let expected = serde_json::to_vec(&(node.contents().await?, open))?;
+    std::fs::write(dir.path().join("expected.json"), expected)?;
     node.process.kill();
-    let (archive, dir) = (archive.to_string_lossy(), dir.path().to_string_lossy());
-    tar(&["--sparse", "-czf", &archive, "-C", &dir, "data"])
+    let (archive, root) = (archive.to_string_lossy(), dir.path().to_string_lossy());
+    tar(&["--sparse", "-cJf", &archive, "-C", &root, "data", "expected.json"])
 }
 
-pub(super) fn tar(args: &[&str]) -> anyhow::Result<()> {
-    let status = Command::new("tar").args(args).status().context("run tar")?;
-    ensure!(status.success(), "tar {}", args.join(" "));
+async fn begin_work(node: &Node) -> anyhow::Result<Open> {
+    let mut raw = node.raw().await?;
+    let (owner, waiter) = (raw.lease("owner", DAY_MS).await?, raw.lease("waiter", DAY_MS).await?);
+    let source = raw.source("busy").await?;
+    raw.claim(source, owner).await?;
+    node.client().change_sources().await_claim(waiter, source).await?;
+    let ids = v1::LeaseIdsRequest { context: raw.context(), count: 1, ..Default::default() };
+    let id = raw.objects.lease_ids(ids).await?.into_inner().first_id;
+    let open =
+        v1::OpenUploadRequest { context: raw.context(), idle_ms: DAY_MS, ..Default::default() };
+    let upload_id = raw.objects.open_upload(open).await?.into_inner().upload_id;
+    let record = Some(v1::ObjectRecord { id, class_name: "Job".to_owned(), ..Default::default() });
+    let objects = vec![v1::StagedObject { record, body: lines("staged"), chunks: Vec::new() }];
+    let staged = Some(Staged::Objects(v1::StagedObjects { objects }));
+    let request = v1::UploadRequest { upload_id, number: 1, staged, ..Default::default() };
+    let mut answers = raw.objects.upload(futures::stream::iter([request])).await?.into_inner();
+    while answers.message().await?.is_some() {}
+    Ok([owner, waiter, upload_id, id])
+}
+
+/// Creates test data: one lease that holds a lock, and a second lease that waits for that lock.
+async fn hold_lock(node: &Node, name: &str, weight: Option<u64>) -> anyhow::Result<()> {
+    let mut raw = node.raw().await?;
+    for _ in 0..2 {
+        let context = raw.context();
+        let open = v1::OpenLockLeaseRequest { context, ttl_ms: DAY_MS, ..Default::default() };
+        let lease_id = raw.locks.open_lock_lease(open).await?.into_inner().lease_id;
+        let (context, name) = (raw.context(), name.to_owned());
+        let capacity = weight.map(|weight| 2 * weight - 1);
+        raw.locks
+            .acquire(v1::AcquireRequest {
+                context,
+                name,
+                lease_id,
+                capacity,
+                weight,
+                ..Default::default()
+            })
+            .await?;
+    }
     Ok(())
 }
 
@@ -211,7 +218,7 @@ impl Node {
         patient(vec![self.endpoint.clone()])
     }
 
-    pub(super) async fn raw(&self) -> anyhow::Result<Raw> {
+    async fn raw(&self) -> anyhow::Result<Raw> {
         Raw::on(connect(&self.endpoint).await?).await
     }
 
@@ -270,7 +277,7 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn store(&self) -> ClusterStore {
+    fn store(&self) -> ClusterStore {
         ClusterStore::new(self.config())
     }
 
@@ -302,12 +309,7 @@ impl Node {
             let (id, name, group) = (source.id, source.name, source.group);
             writeln!(text, "change source {id}: {name}, owner {owner:?}, group {group:?}")?;
         }
-        // Accept `UNIMPLEMENTED`, because this function also runs against 0.1.0, which has no locks.
-        let locks = match client.locks().list().await {
-            Err(error) if error.reason() == Some("UNIMPLEMENTED") => Vec::new(),
-            locks => locks?,
-        };
-        for lock in locks {
+        for lock in client.locks().list().await? {
             let holders: Vec<_> =
                 lock.holders.iter().map(|it| (it.lease, it.grant.token)).collect();
             writeln!(text, "lock {}: holders {holders:?}, waiting {:?}", lock.name, lock.waiting)?;
@@ -331,7 +333,7 @@ impl Node {
 }
 
 /// A long text that compresses well but never repeats exactly.
-pub(super) fn lines(what: &str) -> Vec<u8> {
+fn lines(what: &str) -> Vec<u8> {
     let lines = (0..).flat_map(|number| format!("{what} {number}\n").into_bytes());
     lines.take(LARGE_BYTES).collect()
 }

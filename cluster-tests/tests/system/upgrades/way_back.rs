@@ -1,11 +1,11 @@
-//! All nodes go from a release with the same feature level to this one and back, and no master is interrupted.
+//! All nodes go from the previous release to this one and back, and no master is interrupted.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{
-    Child, Cluster, HANG, Options, holdfast, isolated, released, report, scale,
+    Child, Cluster, HANG, Options, holdfast, isolated, previous_release, released, report, scale,
 };
 use rustix::process::Signal;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -17,17 +17,8 @@ use crate::support::writers::Writers;
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "0.10.0 has the same formats and feature level, so scripts/dev/full-size runs it"]
-async fn masters_work_through_an_upgrade_from_0_9_0_and_back() -> anyhow::Result<()> {
-    there_and_back("0.9.0").await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn masters_work_through_an_upgrade_from_0_10_0_and_back() -> anyhow::Result<()> {
-    there_and_back("0.10.0").await
-}
-
-async fn there_and_back(release: &str) -> anyhow::Result<()> {
+async fn masters_work_through_an_upgrade_and_back() -> anyhow::Result<()> {
+    let release = previous_release();
     let Some(old) = released(release)? else { return Ok(()) };
     let new = holdfast()?;
     let options = Options { program: Some(old.clone()), secured: true, ..Options::electing() };

@@ -50,8 +50,6 @@ impl<'a> Bed<'a> {
             syncs = Some(made);
         }
         site.machines().iter().for_each(|machine| machine.set_launcher(launcher.clone()));
-        // Only an old node can form a cluster that other old nodes may join.
-        let leader = if cell.has_old_followers { 3 } else { 1 };
         let (client, credential) = (site.client(), None);
         let mut bed = Bed {
             site,
@@ -60,7 +58,7 @@ impl<'a> Bed<'a> {
             names,
             syncs,
             proxy: cell.fault.has_proxy().then(|| start_proxy(site, cell.fault)).transpose()?,
-            leader,
+            leader: 1,
             follower: 2,
             client,
             credential,

@@ -68,10 +68,8 @@ pub(super) async fn check(bed: &mut Bed<'_>) -> anyhow::Result<String> {
         logs.lines().filter(|it| it.contains("entries reach no majority")).collect();
     ensure!(standstills.iter().all(|it| names_a_link(it)), "no link in one of {standstills:?}");
     for number in 1..=OUTSIDER {
-        // Followers of 0.8.0 forward a broken write again without a pause, whichever release leads.
-        let is_exempt = cell.has_old_followers && number == bed.leader;
         let is_full = bed.site.machine(number).log()?.contains("connections are open (the limit)");
-        ensure!(is_exempt || !is_full, "attempts have filled the peer port of n{number}");
+        ensure!(!is_full, "attempts have filled the peer port of n{number}");
     }
     let must_stand_still = cell.act == Act::Write && !cell.has_sound_majority();
     ensure!(!must_stand_still || !standstills.is_empty(), "no node has logged the standstill");

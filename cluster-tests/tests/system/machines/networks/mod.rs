@@ -17,7 +17,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use anyhow::ensure;
-use holdfast_cluster_tests::{machines, released, report, skip, timed};
+use holdfast_cluster_tests::{machines, report, skip, timed};
 
 use bed::{Bed, OUTSIDER, PROXY};
 use table::Cell;
@@ -72,10 +72,6 @@ fn run(mut cells: Vec<Cell>) -> anyhow::Result<()> {
 
 fn run_cell(cell: Cell) -> anyhow::Result<()> {
     machines::test(if cell.fault.has_proxy() { PROXY } else { OUTSIDER }, async |site| {
-        if cell.has_old_followers {
-            let Some(old) = released("0.8.0")? else { return Ok(()) };
-            site.machines()[..2].iter().for_each(|machine| machine.install(&old));
-        }
         let mut bed = Bed::start(site, cell).await?;
         report(&cell.to_string(), invariant::check(&mut bed).await?);
         Ok(())

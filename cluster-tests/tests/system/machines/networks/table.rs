@@ -15,12 +15,10 @@ pub(super) struct Cell {
     /// The size of the act's large write.
     pub(super) kilobytes: usize,
     pub(super) is_secured: bool,
-    /// Whether both followers run release 0.8.0.
-    pub(super) has_old_followers: bool,
 }
 
 fn cell(fault: Fault, place: Place, act: Act, kilobytes: usize) -> Cell {
-    Cell { fault, place, act, kilobytes, is_secured: false, has_old_followers: false }
+    Cell { fault, place, act, kilobytes, is_secured: false }
 }
 
 /// The cells that CI runs.
@@ -66,13 +64,6 @@ pub(super) fn all_cells() -> Vec<Cell> {
         cells.push(cell(fault, Everywhere, Forward, kilobytes));
         cells.push(cell(fault, Follower, Snapshot, 2 * kilobytes));
         cells.push(cell(fault, Client, Write, kilobytes));
-    }
-    // A deep queue causes elections, after which an old node may lead. So it has no such cell.
-    for (fault, kilobytes) in [(SlowLink, 8000), (FarAndLossy, 1000)] {
-        cells.push(Cell { has_old_followers: true, ..cell(fault, Everywhere, Write, kilobytes) });
-    }
-    for fault in [Mtu(1280), Resets, LostState] {
-        cells.push(Cell { has_old_followers: true, ..cell(fault, Leader, Write, 1000) });
     }
     cells
 }
@@ -121,8 +112,7 @@ impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Cell { fault, place, act, kilobytes, .. } = self;
         let fault = format!("{fault:?}").replace(['(', ')'], "");
-        let mixed = if self.has_old_followers { "/mixed" } else { "" };
         let security = if self.is_secured { "secured" } else { "plain" };
-        write!(f, "{fault}/{place:?}/{act:?}/{kilobytes}kB{mixed}/{security}")
+        write!(f, "{fault}/{place:?}/{act:?}/{kilobytes}kB/{security}")
     }
 }
