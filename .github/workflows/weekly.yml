@@ -31,7 +31,7 @@ jobs:
           import json, os, tomllib
           with open(".config/full-size.toml", "rb") as file, open(os.environ["GITHUB_OUTPUT"], "a") as output:
               print("names=" + json.dumps(list(tomllib.load(file)["parts"])), file=output)
-      - name: Build the server and the released programs once for all parts
+      - name: Build the server and the previous release once for all parts
         run: |
           scripts/dev/old-binaries --build
           cargo build --locked --profile dist --package holdfast-cli

@@ -6,10 +6,10 @@
 if [[ -n ${HOLDFAST_SCALE:-} ]]; then
   # Time bounds are promises of the optimised program, alone on its machine.
   profile=dist threads=1
-  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/dist/holdfast}} NEXTEST_PROFILE=timed
+  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-$target/dist/holdfast} NEXTEST_PROFILE=timed
 else
   profile=dev threads=$(scripts/dev/lib/parallel-tests)
-  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/debug/holdfast}}
+  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-$target/debug/holdfast}
 fi
 
 # The quick tier tests the build of scripts/demo. The system tier measures memory, so it needs jemalloc, and it runs

@@ -1,4 +1,4 @@
-"""``.ci/run`` gets the releases that it can, names the others, and ends with the demo."""
+"""``.ci/run`` gets the previous release or says why it cannot, and ends with the demo."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ STAND_INS = {
     """,
 }
 VERSIONS = list(RELEASES)
+LAST = VERSIONS[-1]
 
 
 @pytest.fixture
@@ -66,23 +67,22 @@ def provided(source):
     return {one.parent.name: one.read_text() for one in source.root.glob("target/*/*/holdfast")}
 
 
-def test_with_archives_nothing_is_left_out(source):
-    add_history(source, VERSIONS)
-    add_archives(source, VERSIONS[1:])
+def test_with_archives_only_the_last_release_is_unpacked(source):
+    add_archives(source, VERSIONS)
     assert "tests: optional=\n" in source.run(".ci/run")
-    assert provided(source) == {**dict.fromkeys(VERSIONS, "unpacked"), VERSIONS[0]: "built"}
+    assert provided(source) == {LAST: "unpacked"}
 
 
 def test_with_archives_a_release_that_cannot_be_had_fails_the_run(source):
     add_archives(source, VERSIONS[:-1])
-    assert f"left out {VERSIONS[-1]}" in source.run(".ci/run", code=1)
+    assert f"left out {LAST}" in source.run(".ci/run", code=1)
 
 
 def test_without_archives_only_the_last_release_is_built(source):
     add_history(source, VERSIONS)
     said = source.run(".ci/run")
-    assert provided(source) == {VERSIONS[-1]: "built"}
-    assert re.findall(r"left out ([\d.]+)", said) == VERSIONS[:-1]
+    assert provided(source) == {LAST: "built"}
+    assert "left out" not in said
     assert "tests: optional=true\n" in said
 
 
@@ -91,7 +91,7 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
     if is_clone:
         add_history(source, [])
     before, after = source.run(".ci/run").split("first build")
-    assert re.findall(rf"left out ([\d.]+).*{remedy}", before) == VERSIONS
+    assert re.findall(rf"left out ([\d.]+).*{remedy}", before) == [LAST]
     assert "tests: optional=true\n" in after
 
 
