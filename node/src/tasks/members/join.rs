@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_machine::level;
 use holdfast_machine::trust::SecretHash;
+use holdfast_proto::address;
 use openraft::ChangeMembers;
 
 use super::{Refused, removed_ids};
@@ -172,8 +173,7 @@ fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), R
 }
 
 pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), Refused> {
-    let valid = endpoint.rsplit_once(':').is_some_and(|(host, port)| {
-        (1..=HOST_BYTES_MAX).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
+    let valid = address::split(endpoint)
+        .is_some_and(|(host, port)| (1..=HOST_BYTES_MAX).contains(&host.len()) && port > 0);
     if valid { Ok(()) } else { Err(Refused::BadEndpoint(format!("{endpoint:.300}"))) }
 }
