@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::network::behind;
 use super::ports;
+use crate::cluster::endpoints;
 use crate::cluster::local::{Links, LocalCluster, LocalNode, Places, ProcessId, users_file};
 use crate::files::destination::make_private;
 use crate::output::{Code, Failure, Outcome};
@@ -80,7 +81,7 @@ pub(super) fn allow_user_flag(places: &Places, cluster: &LocalCluster) -> Outcom
     let mut users = users_file::load(places)?;
     if users.is_empty() {
         let named = environment::text("HOLDFAST_ALLOW_USER");
-        users = crate::cluster::endpoints::split(named.as_slice());
+        users = endpoints::split(named.as_slice());
     }
     if rustix::process::geteuid().is_root() {
         // Root's node acts as the owner of its directory, also when it calls the proxy and the other nodes.
