@@ -51,7 +51,8 @@ pub mod stm;
 /// The protobuf types that [`Cluster::health`] returns.
 pub mod health {
     pub use holdfast_proto::v1::{
-        BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
+        AlarmKind, BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState,
+        NodeReport, NotReadyKind, Verdict,
     };
 }
 
@@ -65,5 +66,6 @@ pub use base::{Applied, Attempt, BootTime, Cause, ClientConfig, Error, Header};
 #[doc(hidden)]
 pub use engine::grants;
 pub use engine::{Client, Credential};
+pub use holdfast_proto::v1::Reason;
 pub use lease::*;
 pub use tonic::Code;

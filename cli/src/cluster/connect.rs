@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use holdfast_client::grants::INHERITED_FROM;
-use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members};
+use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members, Reason};
 use holdfast_proto::names;
 
 use super::args::CallArgs;
@@ -153,56 +153,54 @@ pub(crate) fn failure(error: &Error) -> Failure {
 }
 
 fn refused(reason: &str, status: Status, message: &str) -> Failure {
-    let failure = match reason {
-        "STALE_FENCE" => Failure::new(Code::StaleFence, message)
+    let failure = match Reason::from_str_name(reason) {
+        Some(Reason::StaleFence) => Failure::new(Code::StaleFence, message)
             .help("stop writing: somebody else owns it now. See holdfast changesource list"),
-        "LOCK_LOST" => Failure::new(Code::StaleFence, message)
+        Some(Reason::LockLost) => Failure::new(Code::StaleFence, message)
             .help("stop writing: the lock is lost. See holdfast lock list"),
-        "LEASE_LOST" => lease_lost(message),
-        "CHANGE_SOURCE_IN_USE" => Failure::new(Code::InUse, message)
+        Some(Reason::LeaseLost) => lease_lost(message),
+        Some(Reason::ChangeSourceInUse) => Failure::new(Code::InUse, message)
             .help("release it first, or wait for that: holdfast changesource release NAME --as OWNER"),
-        "IN_USE" => Failure::new(Code::InUse, message)
+        Some(Reason::InUse) => Failure::new(Code::InUse, message)
             .help("nothing was removed; stop that holder, or wait until its lease has ended. See holdfast help in-use"),
-        "MASTER_ALIVE" => Failure::new(Code::InUse, message)
+        Some(Reason::MasterAlive) => Failure::new(Code::InUse, message)
             .help("nothing was removed; if no master needs the object's values, add --force"),
-        "BEING_REMOVED" => Failure::new(Code::Refused, message)
+        Some(Reason::BeingRemoved) => Failure::new(Code::Refused, message)
             .help("nothing was applied; holdfast namespace list shows what is left"),
-        "COMPACTED" => Failure::new(Code::Compacted, message)
+        Some(Reason::Compacted) => Failure::new(Code::Compacted, message)
             .help("use holdfast state follow; or list, and watch with --from-revision one above the revision of that list. See holdfast help compacted"),
-        "QUOTA_FULL" => Failure::new(Code::QuotaFull, "the state has reached its quota")
+        Some(Reason::QuotaFull) => Failure::new(Code::QuotaFull, "the state has reached its quota")
             .cause(message)
             .help("nothing was applied; holdfast namespace list shows what fills it, and holdfast state del deletes"),
-        "DISK_FULL" => Failure::new(Code::DiskFull, "a disk is nearly full")
+        Some(Reason::DiskFull) => Failure::new(Code::DiskFull, "a disk is nearly full")
             .cause(message)
             .help("nothing was applied; delete files on that disk, then repeat"),
-        "QUORUM_AT_RISK" => Failure::new(Code::QuorumAtRisk, message)
+        Some(Reason::QuorumAtRisk) => Failure::new(Code::QuorumAtRisk, message)
             .help("bring back the nodes that are away first; holdfast status names them"),
-        "FOREIGN_CLUSTER" | "TWO_CLUSTERS" => Failure::new(Code::ForeignCluster, message)
+        Some(Reason::ForeignCluster | Reason::TwoClusters) => Failure::new(Code::ForeignCluster, message)
             .help("check --endpoints: they lead to another cluster"),
-        "OTHER_CLUSTER" => Failure::new(Code::ForeignCluster, message)
+        Some(Reason::OtherCluster) => Failure::new(Code::ForeignCluster, message)
             .help("run the command again; it uses the cluster that is there now"),
-        "COPIED_DIRECTORY" => Failure::new(Code::CopiedDirectory, message)
+        Some(Reason::CopiedDirectory) => Failure::new(Code::CopiedDirectory, message)
             .help("start the copy with an empty data directory and --join"),
-        "WIPED_DIRECTORY" => Failure::new(Code::WipedDirectory, message)
+        Some(Reason::WipedDirectory) => Failure::new(Code::WipedDirectory, message)
             .help("remove the old member (holdfast members remove), then join as a new one"),
-        "TRANSACTION_TOO_LARGE" => Failure::new(Code::LimitReached, message)
+        Some(Reason::TransactionTooLarge) => Failure::new(Code::LimitReached, message)
             .help("commit it in parts: at most 4,096 keys, and 8 MiB of keys and values"),
-        "VERSION_FROM_FUTURE" => Failure::new(Code::BadRequest, message)
+        Some(Reason::VersionFromFuture) => Failure::new(Code::BadRequest, message)
             .help("read the variable, and compare with the version that it has"),
-        "SESSION_EXPIRED" | "UNKNOWN_SESSION" => Failure::new(Code::SessionExpired, message)
+        Some(Reason::SessionExpired | Reason::UnknownSession) => Failure::new(Code::SessionExpired, message)
             .help("run the command again; it opens a new session"),
-        "TLS_REQUIRED" | "UNAUTHENTICATED" | "UNTRUSTED" => service::name_credential(
+        Some(Reason::TlsRequired | Reason::Unauthenticated | Reason::Untrusted) => service::name_credential(
             Failure::new(Code::Unauthenticated, message)
                 .help("check --credential or HOLDFAST_CREDENTIAL; an admin writes a new file with holdfast clients add"),
         ),
-        "FORBIDDEN" => Failure::new(Code::Forbidden, message)
+        Some(Reason::Forbidden) => Failure::new(Code::Forbidden, message)
             .help("check --namespace, or use another credential; holdfast clients list shows their roles"),
-        "FOREIGN_USER" => Failure::new(Code::ForeignUser, message)
+        Some(Reason::ForeignUser) => Failure::new(Code::ForeignUser, message)
             .help("run the command as the node's user, or start your own cluster: holdfast up --base-port 0"),
-        "OLD_RELEASE" => Failure::new(Code::OldRelease, message)
+        Some(Reason::OldRelease) => Failure::new(Code::OldRelease, message)
             .help("nothing was changed; until the upgrade, use the command of the nodes' release"),
-        "FAULT" => Failure::new(Code::NodeFault, message)
-            .help("that node has stopped or will; read its log, and ask another node"),
         _ => by_status(status, message),
     };
     failure.field("reason", reason)
@@ -238,11 +236,13 @@ fn out_of_reach(error: &Error) -> Failure {
         Failure::new(Code::Unreachable, "no node answered")
             .cause(cause)
             .help(status::unreachable_help())
-    } else if !reasons.is_empty() && reasons.iter().all(|reason| *reason == "OVERLOADED") {
+    } else if !reasons.is_empty()
+        && reasons.iter().all(|reason| *reason == Reason::Overloaded.as_str_name())
+    {
         Failure::new(Code::Overloaded, "the cluster has too much to do")
             .cause(cause)
             .help("nothing was applied; try again in a moment, with fewer calls at the same time")
-    } else if reasons.contains(&"COPY_DAMAGED") {
+    } else if reasons.contains(&Reason::CopyDamaged.as_str_name()) {
         Failure::new(Code::BadData, "no node that answered can read the stored object")
             .cause(cause)
             .help("bring back the nodes that are away: one of them may have a good copy")

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use holdfast_client::health::ClusterHealth;
-use holdfast_client::{Client, ClientConfig, Code, Error};
+use holdfast_client::{Client, ClientConfig, Code, Error, Reason};
 use holdfast_proto::names;
 use tokio::task::JoinSet;
 
@@ -60,7 +60,24 @@ struct Shared {
 }
 
 /// The result from one endpoint: the node's status, or why it did not answer.
-pub(crate) type Seen = Result<NodeStatus, String>;
+pub(crate) type Seen = Result<NodeStatus, Unseen>;
+
+/// Why an endpoint gave no status. Each variant has the cause as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Unseen {
+    /// The node belongs to another cluster than the chosen local one.
+    Foreign(String),
+    /// The node runs, but tells nothing without a leader. So it is waiting to join a cluster, as a rule.
+    NotServing(String),
+    Failed(String),
+}
+
+impl std::fmt::Display for Unseen {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Unseen::Foreign(why) | Unseen::NotServing(why) | Unseen::Failed(why)) = self;
+        f.write_str(why)
+    }
+}
 
 /// The most recent answer from each node, keyed by the node's endpoint.
 #[derive(Debug, Clone, Default)]
@@ -178,7 +195,9 @@ impl Probe {
                     } else {
                         ""
                     };
-                    let silence = || Err(format!("{step}no answer within {}", measured(wait)));
+                    let silence = || {
+                        Err(Unseen::Failed(format!("{step}no answer within {}", measured(wait))))
+                    };
                     answers.seen.entry(endpoint).or_insert_with(silence);
                 }
                 return answers;
@@ -248,8 +267,8 @@ impl Probe {
             }
             Err(_) => {}
         }
-        let status = answer.map_err(|error| reason(&error))?;
-        chosen::check(&status.header.cluster_id).map(|()| status)
+        let status = answer.map_err(|error| unseen(&error))?;
+        chosen::check(&status.header.cluster_id).map(|()| status).map_err(Unseen::Foreign)
     }
 
     fn distance(&self) -> Duration {
@@ -285,10 +304,13 @@ pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
 }
 
 /// A short description of an endpoint's last error.
-fn reason(error: &Error) -> String {
+fn unseen(error: &Error) -> Unseen {
     match error.cause().and_then(|cause| cause.attempts.last()) {
-        Some(attempt) => attempt.message.clone(),
-        None => error.to_string(),
+        Some(it) if it.reason.as_deref() == Some(Reason::NoLeader.as_str_name()) => {
+            Unseen::NotServing(it.message.clone())
+        }
+        Some(attempt) => Unseen::Failed(attempt.message.clone()),
+        None => Unseen::Failed(error.to_string()),
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::local::chosen;
-use super::probe::{NODE_WITHIN, Probe};
+use super::probe::{NODE_WITHIN, Probe, Unseen};
 use super::status;
 use crate::output::{Code, Outcome};
 
@@ -49,7 +49,7 @@ pub(crate) async fn check_ports(endpoints: &[String]) -> Outcome<()> {
         return Ok(());
     }
     let seen = Probe::new(endpoints).all(NODE_WITHIN).await;
-    match seen.into_values().filter_map(Result::err).any(|why| why.starts_with(chosen::FOREIGN)) {
+    match seen.values().any(|seen| matches!(seen, Err(Unseen::Foreign(_)))) {
         true => fail_if_unreachable(endpoints).await,
         false => Ok(()),
     }

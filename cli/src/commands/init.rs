@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use holdfast_client::{ClientConfig, Error};
+use holdfast_client::{ClientConfig, Error, Reason};
 use holdfast_proto::v1::InitResponse;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -85,14 +85,16 @@ fn failure(errors: &[Error]) -> Failure {
         |failure: Failure, causes: &str| causes.lines().fold(failure, Failure::and_cause);
     for error in errors {
         if let Error::Refused { reason, message, .. } = error
-            && reason == "INIT_REFUSED"
+            && reason == Reason::InitRefused.as_str_name()
         {
             let failure = Failure::new(Code::InitRefused, "no cluster was founded");
             return of_nodes(failure, message).help("mend that, and run holdfast init again");
         }
     }
     let mut attempts = errors.iter().flat_map(Error::cause).flat_map(|cause| &cause.attempts);
-    if let Some(missing) = attempts.find(|it| it.reason.as_deref() == Some("NODE_MISSING")) {
+    if let Some(missing) =
+        attempts.find(|it| it.reason.as_deref() == Some(Reason::NodeMissing.as_str_name()))
+    {
         let failure = Failure::new(Code::NotReady, "not all listed nodes are ready for an init");
         return of_nodes(failure, &missing.message)
             .help("start them, check that their names resolve, and run holdfast init again");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::Error;
+use holdfast_client::health::AlarmKind;
 use holdfast_client::namespaces::NamespaceUsage;
 use holdfast_network::Rules;
 use holdfast_node::schema::cluster::{add_backup, add_security};
@@ -103,7 +104,8 @@ impl Namespaces {
     async fn read(probe: &Probe, assessment: &Assessment) -> Namespaces {
         let cluster = probe.client(&assessment.answering).with_local_reads().cluster();
         let withholding = cluster.withholding().await.unwrap_or_default();
-        let largest = match assessment.alarms.iter().any(|(_, text)| text.starts_with("quota-")) {
+        let of_quota = [AlarmKind::QuotaNear, AlarmKind::QuotaFull];
+        let largest = match assessment.alarms.iter().any(|(_, it)| of_quota.contains(&it.kind)) {
             true => cluster.namespaces().await.ok().and_then(largest_line),
             false => None,
         };

@@ -4,7 +4,7 @@
 //! mark. Invariant: only a stray name costs a call, which asks whether it exists.
 
 use holdfast_client::stm::{Key, Part};
-use holdfast_client::{Client, Code, Error};
+use holdfast_client::{Client, Code, Error, Reason};
 use holdfast_proto::stray;
 
 use crate::cluster::{Connection, connect};
@@ -55,7 +55,7 @@ pub(super) fn check_lock(name: &str) -> Outcome<()> {
 /// The error that the client library's own refusal gives.
 fn refusal(why: &str) -> Failure {
     connect::failure(&Error::Refused {
-        reason: "BAD_REQUEST".to_owned(),
+        reason: Reason::BadRequest.to_string(),
         code: Code::InvalidArgument,
         message: format!("{why}; {}", stray::HELP),
         fields: Default::default(),

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use super::change_sources::ChangeSources;
@@ -81,13 +82,13 @@ impl Client {
                 return Ok(());
             }
             let message = format!("token {token} no longer holds lock {lock}; acquire it again");
-            return refused("LOCK_LOST", Code::FailedPrecondition, message, ("lock", lock));
+            return refused(Reason::LockLost, Code::FailedPrecondition, message, ("lock", lock));
         }
         let (found, id) = (client.change_sources().get(*id).await?, id.to_string());
         let Some(source) = found else {
             let message = format!("change source {id} does not exist");
             return refused(
-                "UNKNOWN_CHANGE_SOURCE",
+                Reason::UnknownChangeSource,
                 Code::NotFound,
                 message,
                 ("changesource_id", &id),
@@ -97,7 +98,7 @@ impl Client {
             return Ok(());
         }
         let message = format!("token {token} no longer holds change source {id}; claim it again");
-        refused("STALE_FENCE", Code::FailedPrecondition, message, ("changesource_id", &id))
+        refused(Reason::StaleFence, Code::FailedPrecondition, message, ("changesource_id", &id))
     }
 
     /// If `error` refuses the fence, marks the handles of its claim as lost, and says where an inherited one came from.
@@ -107,12 +108,12 @@ impl Client {
         else {
             return error;
         };
-        match reason.as_str() {
-            "STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE" => {
+        match Reason::from_str_name(reason) {
+            Some(Reason::StaleFence | Reason::UnknownChangeSource) => {
                 let source = Resource::Source(fence.changesource_id);
                 self.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
             }
-            "LOCK_LOST" => {}
+            Some(Reason::LockLost) => {}
             _ => return error,
         }
         if let Some(grant) = &carried.inherited_from {
@@ -137,7 +138,7 @@ impl ChangeSources {
         let found = text.rsplit_once(':').and_then(|(exact, _)| named(exact)).or(named(name));
         found.map(|source| Fence { change_source: source.id, token }).ok_or_else(|| {
             let message = format!("change source {name} does not exist");
-            Error::refused("STALE_FENCE", Code::FailedPrecondition, message, &[])
+            Error::refused(Reason::StaleFence, Code::FailedPrecondition, message, &[])
         })
     }
 }
@@ -158,7 +159,7 @@ fn name_and_token(text: &str) -> Result<(&str, u64), Error> {
 }
 
 pub(super) fn bad_fence(message: &str) -> Error {
-    Error::refused("BAD_REQUEST", Code::InvalidArgument, message.to_owned(), &[])
+    Error::refused(Reason::BadRequest, Code::InvalidArgument, message.to_owned(), &[])
 }
 
 impl From<Fence> for AnyFence {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use super::state::listing::Page;
@@ -167,7 +168,7 @@ impl Follower {
             let stepped = self.step().await;
             self.check_cluster()?;
             match stepped {
-                Err(error) if error.reason() == Some("COMPACTED") => {
+                Err(error) if error.known_reason() == Some(Reason::Compacted) => {
                     self.release();
                     self.phase = Phase::Listing(Scan::default());
                 }
@@ -291,7 +292,7 @@ impl Follower {
 
 /// Checks a cursor against the cluster, the subject and the cluster's newest revision. Returns the cursor's revision.
 fn revision_of(cursor: &str, cluster: &str, subject: &str, newest: u64) -> Result<u64, Error> {
-    let bad = |message| Error::refused("BAD_CURSOR", Code::InvalidArgument, message, &[]);
+    let bad = |message| Error::refused(Reason::BadCursor, Code::InvalidArgument, message, &[]);
     let malformed = || bad(format!("the cursor {cursor:?} is malformed"));
     let [meant, namespace, object, revision] = Vec::from_iter(cursor.split(':'))[..] else {
         return Err(malformed());
@@ -303,7 +304,12 @@ fn revision_of(cursor: &str, cluster: &str, subject: &str, newest: u64) -> Resul
         let message =
             format!("the cursor is of cluster {meant}, not {cluster}; start again without it");
         let fields = [("meant", meant), ("present", cluster)];
-        return Err(Error::refused("OTHER_CLUSTER", Code::FailedPrecondition, message, &fields));
+        return Err(Error::refused(
+            Reason::OtherCluster,
+            Code::FailedPrecondition,
+            message,
+            &fields,
+        ));
     }
     let fits = subject.split_once(':') == Some((namespace, object)) && revision <= newest;
     fits.then_some(revision)

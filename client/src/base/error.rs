@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::{self as proto, Reason};
 use tonic::Code;
 
 /// Why a call failed. If a node was involved, the variant carries the header of the node's answer.
@@ -15,7 +15,7 @@ pub enum Error {
     /// The cluster refused the call. The call was definitely not applied, and would be refused again.
     #[error("{message}")]
     Refused {
-        /// Stable name of the reason, such as `UNKNOWN_OBJECT`.
+        /// The name of a [`Reason`], such as `UNKNOWN_OBJECT`. A later release may add names.
         reason: String,
         /// The gRPC status code, which groups similar reasons.
         code: Code,
@@ -99,12 +99,18 @@ impl Error {
     pub fn reason(&self) -> Option<&str> {
         match self {
             Error::Refused { reason, .. } => Some(reason),
-            Error::SessionExpired { .. } => Some("SESSION_EXPIRED"),
-            Error::LeaseLost { .. } => Some("LEASE_LOST"),
+            Error::SessionExpired { .. } => Some(Reason::SessionExpired.as_str_name()),
+            Error::LeaseLost { .. } => Some(Reason::LeaseLost.as_str_name()),
             Error::NotApplied { .. } | Error::OutcomeUnknown { .. } | Error::Unavailable { .. } => {
                 None
             }
         }
+    }
+
+    /// [`Error::reason`] as an enum, which the compiler checks. Also `None` for a reason of a later release.
+    #[must_use]
+    pub fn known_reason(&self) -> Option<Reason> {
+        Reason::from_str_name(self.reason()?)
     }
 
     /// Returns what happened at each endpoint; `None` for a refusal, an expired session or a lost lease.
@@ -133,14 +139,14 @@ impl Error {
 
     /// Builds an `Error::Refused` for a call that the client library itself rejects.
     pub(crate) fn refused(
-        reason: &str,
+        reason: Reason,
         code: Code,
         message: String,
         fields: &[(&str, &str)],
     ) -> Error {
         let fields =
             fields.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
-        Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
+        Error::Refused { reason: reason.to_string(), code, message, fields, header: None }
     }
 
     /// Maps `Unavailable` to `NotApplied`. Use this when a write was never sent because a preparatory step failed.
@@ -164,12 +170,12 @@ impl Error {
 
     /// Whether the cluster reported that it does not know the session.
     pub(crate) fn is_session_gone(&self) -> bool {
-        matches!(self.reason(), Some("SESSION_EXPIRED" | "UNKNOWN_SESSION"))
+        matches!(self.known_reason(), Some(Reason::SessionExpired | Reason::UnknownSession))
     }
 
     /// Whether the call was refused because it was meant for a different cluster than the client now uses.
     pub(crate) fn is_of_other_cluster(&self) -> bool {
-        self.reason() == Some("OTHER_CLUSTER")
+        self.known_reason() == Some(Reason::OtherCluster)
     }
 
     /// Whether a node answered that the session is lost. The failed write may have been applied before that loss.
@@ -256,7 +262,10 @@ impl From<&proto::ResponseHeader> for Header {
 }
 
 fn is_lost_session(reason: &str) -> bool {
-    matches!(reason, "SESSION_EXPIRED" | "UNKNOWN_SESSION" | "STALE_SEQ")
+    matches!(
+        Reason::from_str_name(reason),
+        Some(Reason::SessionExpired | Reason::UnknownSession | Reason::StaleSeq)
+    )
 }
 
 #[cfg(test)]

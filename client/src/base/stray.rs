@@ -1,11 +1,17 @@
 //! The refusal of a name with a [stray](holdfast_proto::stray) character.
 
 use holdfast_proto::stray;
+use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use super::Error;
 
 /// The error for a stray name. `why` says what is wrong with it.
 pub(crate) fn refuse_stray(why: &str) -> Error {
-    Error::refused("BAD_REQUEST", Code::InvalidArgument, format!("{why}; {}", stray::HELP), &[])
+    Error::refused(
+        Reason::BadRequest,
+        Code::InvalidArgument,
+        format!("{why}; {}", stray::HELP),
+        &[],
+    )
 }

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_proto::v1::Reason;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
@@ -108,7 +109,7 @@ impl Answer {
     /// Gives the reason `FOREIGN_CLUSTER` to an answer that came from the wrong cluster. A refused attempt changed
     /// nothing and can be tried at another node, so a refusal becomes `Elsewhere`. An unknown outcome stays unknown.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
-        let reason = "FOREIGN_CLUSTER".to_owned();
+        let reason = Reason::ForeignCluster.to_string();
         match self {
             Answer::Refused(_) | Answer::Elsewhere { .. } => {
                 Answer::Elsewhere { reason, message, header: None }
@@ -134,7 +135,7 @@ impl Answer {
         if status.code() == Code::Unimplemented && std::error::Error::source(status).is_none() {
             return Answer::Refused(Refusal {
                 reach: Reach::Copy,
-                reason: "UNIMPLEMENTED".to_owned(),
+                reason: Reason::Unimplemented.to_string(),
                 code: status.code(),
                 message: "the server does not support this call; is it a Holdfast node of this \
                           version?"

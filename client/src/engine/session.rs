@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::Code;
 
@@ -373,7 +374,7 @@ async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session
     let opened = opened.map_err(Error::before_sending)?;
     if opened.session_id < SESSIONS_FROM_MIN {
         let message = "this node is too old; upgrade the nodes first".to_owned();
-        return Err(Error::refused("OLD_RELEASE", Code::FailedPrecondition, message, &[]));
+        return Err(Error::refused(Reason::OldRelease, Code::FailedPrecondition, message, &[]));
     }
     let cluster = opened.header.map(|header| header.cluster_id).filter(|id| !id.is_empty());
     let (cluster, idle) = (cluster.map(ClusterId::from), Duration::from_millis(opened.idle_ms));

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -141,8 +142,7 @@ impl Attachment {
         };
         tracing::debug!(lease = self.held.lease.id, %status, "no longer attached");
         let answer = endpoint.failed(&connection, &status);
-        let is_foreign =
-            matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
+        let is_foreign = matches!(&answer, Answer::Elsewhere { reason, .. } if reason == Reason::OtherCluster.as_str_name());
         match self.held.client.pool().hear(endpoint, answer) {
             // The answer came from another cluster, so our own cluster may still shorten the lease.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use super::expiry::Loss;
@@ -106,7 +107,7 @@ impl HeldClaim {
         let message =
             format!("token {token} no longer holds change source {source}; claim it again");
         let fields = [("changesource_id", &*source), ("token", &*token)];
-        Error::refused("STALE_FENCE", Code::FailedPrecondition, message, &fields)
+        Error::refused(Reason::StaleFence, Code::FailedPrecondition, message, &fields)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 use holdfast_proto::{stray, v1 as proto};
@@ -128,7 +129,7 @@ impl LockRequest {
             "lock {} has slots, so it cannot be shared, exclusive or weighted; use a capacity instead",
             self.name
         );
-        Err(Error::refused("BAD_REQUEST", Code::InvalidArgument, message, &[]))
+        Err(Error::refused(Reason::BadRequest, Code::InvalidArgument, message, &[]))
     }
 
     fn requester(&self) -> proto::Requester {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::watch_filter::What;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -102,7 +103,7 @@ impl Claim {
             revision = match self.answer(false).await {
                 Ok(revision) => Some(revision),
                 Err(Error::LeaseLost { .. }) => return,
-                Err(error) if error.reason() == Some("STALE_FENCE") => {
+                Err(error) if error.known_reason() == Some(Reason::StaleFence) => {
                     return self.held.ledger.tokens.lose(&Resource::Source(change_source), token);
                 }
                 Err(error) => {

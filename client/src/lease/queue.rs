@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::watch_event::Event;
 use holdfast_proto::v1::watch_filter::What;
 
@@ -138,7 +139,7 @@ pub(super) async fn wait<T: Grantable>(
 }
 
 pub(super) fn lacks_watch(error: &Error) -> bool {
-    error.reason() == Some("TOO_MANY_WATCHES")
+    error.known_reason() == Some(Reason::TooManyWatches)
 }
 
 /// Waits for the first change after revision `after` that may be a grant to this lease. Returns `None` if the caller
@@ -149,7 +150,7 @@ pub(super) async fn event_of_grant<T: Grantable>(
     after: u64,
 ) -> Result<Option<Event>, Error> {
     match watch(held, wanted, after).await {
-        Err(error) if error.reason() == Some("COMPACTED") => Ok(None),
+        Err(error) if error.known_reason() == Some(Reason::Compacted) => Ok(None),
         Err(error) if is_passing(&error) => {
             tracing::debug!(lease = held.lease.id, %error, "cannot watch the queue; asking again");
             tokio::time::sleep(pause(held.lease.ttl)).await;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
+use holdfast_proto::v1::Reason;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::Code;
@@ -192,7 +193,7 @@ impl Held {
                 });
                 Some(Ok(ttl))
             }
-            Err(error) if error.reason() == Some("LEASE_LOST") => {
+            Err(error) if error.known_reason() == Some(Reason::LeaseLost) => {
                 self.expiry.end(Loss::Ended);
                 None
             }
@@ -237,7 +238,7 @@ impl Held {
         };
         self.check(applied)?;
         if let Err(error) = &result
-            && error.reason() == Some("LEASE_LOST")
+            && error.known_reason() == Some(Reason::LeaseLost)
         {
             self.expiry.end(Loss::Ended);
             return Err(Error::LeaseLost { lease: self.lease.id, applied: Applied::No });
@@ -287,7 +288,7 @@ pub(super) fn is_passing(error: &Error) -> bool {
         | Error::OutcomeUnknown { .. }
         | Error::SessionExpired { .. } => true,
         // Later writes have passed this one while its future was not polled.
-        Error::Refused { reason, .. } => reason == "STALE_SEQ",
+        Error::Refused { reason, .. } => reason == Reason::StaleSeq.as_str_name(),
         Error::LeaseLost { .. } => false,
     }
 }

@@ -12,6 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_proto::v1::Reason;
+
 use super::Store;
 use super::commit::{Commit, CommitError, Writes};
 use super::key::Key;
@@ -283,7 +285,7 @@ async fn changed(
             none => match client.watch(options.clone()).await {
                 Ok(opened) => none.insert(opened),
                 // The node has discarded the change history that we need. Assume that a variable has changed.
-                Err(error) if error.reason() == Some("COMPACTED") => return Ok(()),
+                Err(error) if error.known_reason() == Some(Reason::Compacted) => return Ok(()),
                 Err(error) => return Err(error),
             },
         };
@@ -299,7 +301,7 @@ async fn changed(
             }
             // The watch resumes once a node is reachable.
             Err(Error::Unavailable { .. }) => {}
-            Err(error) if error.reason() == Some("COMPACTED") => return Ok(()),
+            Err(error) if error.known_reason() == Some(Reason::Compacted) => return Ok(()),
             Err(error) => return Err(error),
         }
     }

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use holdfast_proto::v1::Reason;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -99,7 +100,7 @@ impl Transaction {
                     run.beforehand = found.collect();
                 }
                 // Skip the prefetch, because the values do not fit into one response.
-                Err(error) if error.reason() == Some("TRANSACTION_TOO_LARGE") => {}
+                Err(error) if error.known_reason() == Some(Reason::TransactionTooLarge) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -7,6 +7,7 @@ use holdfast_machine::{
     trust,
 };
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -171,7 +172,7 @@ impl Call {
         self.read(None).await?;
         if !node.reach_level(level::PEER_MIN, deadline).await {
             let message = "the leader has not raised the feature level yet";
-            return Err(node.rejected(Code::Unavailable, "NO_LEADER", message));
+            return Err(node.rejected(Code::Unavailable, Reason::NoLeader, message));
         }
         if node.applied.level() < level { Err(node.upgrade_pending()) } else { Ok(()) }
     }

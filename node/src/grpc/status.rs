@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use holdfast_machine::trust::Denial;
 use holdfast_machine::{Fault, Reach, Refusal, RefusalKind, grouped};
+use holdfast_proto::v1::Reason;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -59,6 +60,7 @@ struct Cause(String);
 
 struct Failure {
     code: Code,
+    /// The name of a [`Reason`]. The state machine gives it as a name, because it cannot depend on the wire API.
     reason: &'static str,
     message: String,
     applied: Applied,
@@ -67,9 +69,10 @@ struct Failure {
 
 impl Failure {
     /// Creates the error for a call that was rejected before execution. No session stores a result for such a call.
-    fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
+    fn new(code: Code, reason: Reason, message: impl Into<String>) -> Failure {
         let reach = if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy };
         let applied = if code == Code::Unavailable { Applied::NotHere } else { Applied::No(reach) };
+        let reason = reason.as_str_name();
         Failure { code, reason, message: message.into(), applied, fields: Vec::new() }
     }
 }
@@ -112,14 +115,14 @@ impl Node {
 
     /// The status of a malformed request.
     pub(crate) fn bad_request(&self, message: impl Into<String>) -> Status {
-        self.rejected(Code::InvalidArgument, "BAD_REQUEST", message)
+        self.rejected(Code::InvalidArgument, Reason::BadRequest, message)
     }
 
     /// The status of a call that is refused before it reaches the state machine.
     pub(super) fn rejected(
         &self,
         code: Code,
-        reason: &'static str,
+        reason: Reason,
         message: impl Into<String>,
     ) -> Status {
         self.status_here(Failure::new(code, reason, message))
@@ -128,23 +131,23 @@ impl Node {
     /// Builds the error for a write whose session belongs to another credential. If a client's credential file was
     /// replaced, this error makes the client open a new session.
     pub(super) fn foreign_session(&self, message: String) -> Status {
-        let failure = Failure::new(Code::PermissionDenied, "UNKNOWN_SESSION", message);
+        let failure = Failure::new(Code::PermissionDenied, Reason::UnknownSession, message);
         self.status_here(Failure { applied: Applied::No(Reach::Forgotten), ..failure })
     }
 
     pub(super) fn denied(&self, denial: &Denial) -> Status {
         let (code, reason) = match denial {
-            Denial::NotSecured => (Code::FailedPrecondition, "NOT_SECURED"),
-            Denial::AlreadySecured => (Code::FailedPrecondition, "ALREADY_SECURED"),
-            Denial::BadName | Denial::BadNamespaces => (Code::InvalidArgument, "BAD_REQUEST"),
-            Denial::Exists(_) => (Code::AlreadyExists, "CREDENTIAL_EXISTS"),
-            Denial::TooMany => (Code::ResourceExhausted, "TOO_MANY_CREDENTIALS"),
-            Denial::TooManyNames(_) => (Code::ResourceExhausted, "TOO_MANY_NAMES"),
-            Denial::LastAdmin(_) => (Code::FailedPrecondition, "LAST_ADMIN"),
-            Denial::NotRenewed(_) => (Code::FailedPrecondition, "NOT_RENEWED"),
-            Denial::UnknownInvitation => (Code::NotFound, "UNKNOWN_INVITATION"),
+            Denial::NotSecured => (Code::FailedPrecondition, Reason::NotSecured),
+            Denial::AlreadySecured => (Code::FailedPrecondition, Reason::AlreadySecured),
+            Denial::BadName | Denial::BadNamespaces => (Code::InvalidArgument, Reason::BadRequest),
+            Denial::Exists(_) => (Code::AlreadyExists, Reason::CredentialExists),
+            Denial::TooMany => (Code::ResourceExhausted, Reason::TooManyCredentials),
+            Denial::TooManyNames(_) => (Code::ResourceExhausted, Reason::TooManyNames),
+            Denial::LastAdmin(_) => (Code::FailedPrecondition, Reason::LastAdmin),
+            Denial::NotRenewed(_) => (Code::FailedPrecondition, Reason::NotRenewed),
+            Denial::UnknownInvitation => (Code::NotFound, Reason::UnknownInvitation),
             Denial::Used | Denial::Expired | Denial::Revoked => {
-                (Code::PermissionDenied, "NOT_INVITED")
+                (Code::PermissionDenied, Reason::NotInvited)
             }
         };
         self.rejected(code, reason, denial.to_string())
@@ -157,7 +160,7 @@ impl Node {
             "call is for cluster {named}, but this node belongs to cluster {own}; open a new \
              session to use this cluster"
         );
-        let failure = Failure::new(Code::FailedPrecondition, "OTHER_CLUSTER", message);
+        let failure = Failure::new(Code::FailedPrecondition, Reason::OtherCluster, message);
         self.status_here(Failure { applied: Applied::NotHere, ..failure })
     }
 
@@ -165,14 +168,14 @@ impl Node {
     pub(super) fn upgrade_pending(&self) -> Status {
         let cause = "some node runs an older release, which does not know this call";
         advised(cause, "upgrade all nodes first", |message| {
-            self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)
+            self.rejected(Code::FailedPrecondition, Reason::UpgradePending, message)
         })
     }
 
     /// The status of a lookup of a name that does not exist.
     pub(crate) fn unknown_name(&self, class_name: &str, name: &str, revision: u64) -> Status {
         let message = format!("object {class_name}/{name} does not exist");
-        let failure = Failure::new(Code::NotFound, "UNKNOWN_OBJECT", message);
+        let failure = Failure::new(Code::NotFound, Reason::UnknownObject, message);
         let fields = vec![("name", name.to_owned()), ("class_name", class_name.to_owned())];
         self.status(Failure { fields, ..failure }, revision)
     }
@@ -182,13 +185,15 @@ impl Node {
             WriteFailed::Unknown(cause) => {
                 let advice = "retrying with the same session and seq is safe";
                 advised(&format!("outcome unknown: {cause}"), advice, |message| {
-                    let failure = Failure::new(Code::Unknown, "OUTCOME_UNKNOWN", message);
+                    let failure = Failure::new(Code::Unknown, Reason::OutcomeUnknown, message);
                     self.status_here(Failure { applied: Applied::Unknown, ..failure })
                 })
             }
             WriteFailed::NotApplied { reason, message } => self.status_here(match reason {
-                NotProposed::NotLeader => Failure::new(Code::Unavailable, "NO_LEADER", message),
-                NotProposed::Stopping => Failure::new(Code::Unavailable, "STOPPING", message),
+                NotProposed::NotLeader => {
+                    Failure::new(Code::Unavailable, Reason::NoLeader, message)
+                }
+                NotProposed::Stopping => Failure::new(Code::Unavailable, Reason::Stopping, message),
                 NotProposed::Overloaded => overloaded(message),
                 NotProposed::NoRoom(no_room) => full(&no_room, message),
             }),
@@ -199,13 +204,13 @@ impl Node {
         let unavailable = |reason, message| Failure::new(Code::Unavailable, reason, message);
         self.status_here(match failed {
             ReadFailed::NoLeader => {
-                unavailable("NO_LEADER", "no quorum confirmed a leader in time")
+                unavailable(Reason::NoLeader, "no quorum confirmed a leader in time")
             }
             ReadFailed::Behind => {
-                unavailable("BEHIND", "this node is waiting for its disk; ask another node")
+                unavailable(Reason::Behind, "this node is waiting for its disk; ask another node")
             }
             ReadFailed::Overloaded => overloaded("overloaded: too many reads are already waiting"),
-            ReadFailed::Stopping => unavailable("STOPPING", "this node is stopping"),
+            ReadFailed::Stopping => unavailable(Reason::Stopping, "this node is stopping"),
         })
     }
 
@@ -225,31 +230,33 @@ impl Node {
             grouped(actual),
             grouped(allowed)
         );
-        let failure = Failure::new(Code::ResourceExhausted, "ANSWER_TOO_LARGE", message);
+        let failure = Failure::new(Code::ResourceExhausted, Reason::AnswerTooLarge, message);
         let fields = vec![("actual", actual.to_string()), ("allowed", allowed.to_string())];
         self.status_here(Failure { fields, ..failure })
     }
 
     pub(crate) fn change_refused(&self, refused: &members::Refused) -> Status {
         let (code, reason) = match refused {
-            members::Refused::NotLeader(_) => (Code::Unavailable, "NO_LEADER"),
+            members::Refused::NotLeader(_) => (Code::Unavailable, Reason::NoLeader),
             members::Refused::OtherIncarnation { .. } => {
-                (Code::FailedPrecondition, "WIPED_DIRECTORY")
+                (Code::FailedPrecondition, Reason::WipedDirectory)
             }
-            members::Refused::Copy { .. } => (Code::FailedPrecondition, "COPIED_DIRECTORY"),
-            members::Refused::IdUsedBefore(_) => (Code::FailedPrecondition, "ID_USED_BEFORE"),
-            members::Refused::Unknown(_) => (Code::NotFound, "UNKNOWN_MEMBER"),
-            members::Refused::QuorumAtRisk { .. } => (Code::FailedPrecondition, "QUORUM_AT_RISK"),
-            members::Refused::InProgress => (Code::Unavailable, "CHANGE_IN_PROGRESS"),
-            members::Refused::BadEndpoint(_) => (Code::InvalidArgument, "BAD_REQUEST"),
+            members::Refused::Copy { .. } => (Code::FailedPrecondition, Reason::CopiedDirectory),
+            members::Refused::IdUsedBefore(_) => (Code::FailedPrecondition, Reason::IdUsedBefore),
+            members::Refused::Unknown(_) => (Code::NotFound, Reason::UnknownMember),
+            members::Refused::QuorumAtRisk { .. } => {
+                (Code::FailedPrecondition, Reason::QuorumAtRisk)
+            }
+            members::Refused::InProgress => (Code::Unavailable, Reason::ChangeInProgress),
+            members::Refused::BadEndpoint(_) => (Code::InvalidArgument, Reason::BadRequest),
             members::Refused::EndpointTaken { .. }
             | members::Refused::OtherThere { .. }
-            | members::Refused::OldRelease(_) => (Code::FailedPrecondition, "BAD_REQUEST"),
-            members::Refused::NotInvited => (Code::PermissionDenied, "NOT_INVITED"),
-            members::Refused::Name(_) => (Code::PermissionDenied, "NAME_REFUSED"),
-            members::Refused::Away(_) => (Code::FailedPrecondition, "MEMBER_AWAY"),
-            members::Refused::NotThere(_) => (Code::Unavailable, "JOINER_UNREACHABLE"),
-            members::Refused::Failed(_) => (Code::Unavailable, "CHANGE_FAILED"),
+            | members::Refused::OldRelease(_) => (Code::FailedPrecondition, Reason::BadRequest),
+            members::Refused::NotInvited => (Code::PermissionDenied, Reason::NotInvited),
+            members::Refused::Name(_) => (Code::PermissionDenied, Reason::NameRefused),
+            members::Refused::Away(_) => (Code::FailedPrecondition, Reason::MemberAway),
+            members::Refused::NotThere(_) => (Code::Unavailable, Reason::JoinerUnreachable),
+            members::Refused::Failed(_) => (Code::Unavailable, Reason::ChangeFailed),
         };
         let mut failure = Failure::new(code, reason, refused.to_string());
         if matches!(refused, members::Refused::Failed(_)) {
@@ -264,7 +271,7 @@ impl Node {
             WatchEnded::Compacted { oldest } => return self.compacted(oldest),
             WatchEnded::SlowReader { last } => (
                 Code::ResourceExhausted,
-                "SLOW_READER",
+                Reason::SlowReader,
                 format!(
                     "the watch was read too slowly and was closed; resume after revision {last}"
                 ),
@@ -272,17 +279,17 @@ impl Node {
             ),
             WatchEnded::TooMany { allowed } => (
                 Code::ResourceExhausted,
-                "TOO_MANY_WATCHES",
+                Reason::TooManyWatches,
                 format!("this connection already has {allowed} watches; the limit is {allowed}"),
                 vec![("actual", allowed.to_string()), ("allowed", allowed.to_string())],
             ),
             WatchEnded::OutOfTouch => {
                 let message = "this node has lost contact with the leader, or lags".to_owned();
-                (Code::Unavailable, "NO_LEADER", message, Vec::new())
+                (Code::Unavailable, Reason::NoLeader, message, Vec::new())
             }
             WatchEnded::Stopping => {
                 let message = "this node is stopping".to_owned();
-                (Code::Unavailable, "STOPPING", message, Vec::new())
+                (Code::Unavailable, Reason::Stopping, message, Vec::new())
             }
         };
         self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
@@ -291,7 +298,7 @@ impl Node {
     fn compacted(&self, oldest: u64) -> Status {
         let cause = format!("changes before revision {oldest} are no longer available");
         advised(&cause, "read the state and watch from its revision", |message| {
-            let failure = Failure::new(Code::OutOfRange, "COMPACTED", message);
+            let failure = Failure::new(Code::OutOfRange, Reason::Compacted, message);
             self.status_here(Failure { fields: vec![("oldest", oldest.to_string())], ..failure })
         })
     }
@@ -300,7 +307,7 @@ impl Node {
     pub(super) fn copy_damaged(&self, object: u64, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
         let message = format!("object {object} cannot be read on n{node}: {cause}");
-        let failure = Failure::new(Code::Unavailable, "COPY_DAMAGED", message);
+        let failure = Failure::new(Code::Unavailable, Reason::CopyDamaged, message);
         self.status_here(Failure { fields: vec![("object_id", object.to_string())], ..failure })
     }
 
@@ -309,13 +316,13 @@ impl Node {
         let node = self.peers.own().node_id;
         let message =
             format!("n{node} cannot read its data: {cause}; take the backup from another node");
-        self.rejected(Code::DataLoss, "COPY_DAMAGED", message)
+        self.rejected(Code::DataLoss, Reason::CopyDamaged, message)
     }
 
     /// Builds the error that ends a stream, such as an export or a listing, when the client reads too slowly.
     pub(super) fn cut_off(&self, what: &str) -> Status {
         let message = format!("the {what} was read too slowly and was closed; start it again");
-        self.rejected(Code::ResourceExhausted, "SLOW_READER", message)
+        self.rejected(Code::ResourceExhausted, Reason::SlowReader, message)
     }
 
     fn status_here(&self, failure: Failure) -> Status {
@@ -367,16 +374,16 @@ pub(crate) fn cause_of(status: &Status) -> &str {
 }
 
 /// The status for an unauthenticated caller. It reveals nothing about the cluster.
-pub(crate) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
+pub(crate) fn to_stranger(code: Code, reason: Reason, message: &str) -> Status {
     let reach = if code == Code::Unavailable { "node" } else { "copy" };
     let metadata = [("applied", "no"), ("reach", reach)]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
+    let details = ErrorDetails::with_error_info(reason.as_str_name(), DOMAIN, metadata);
     Status::with_error_details(code, message, details)
 }
 
 fn overloaded(message: impl Into<String>) -> Failure {
-    let failure = Failure::new(Code::ResourceExhausted, "OVERLOADED", message);
+    let failure = Failure::new(Code::ResourceExhausted, Reason::Overloaded, message);
     Failure { applied: Applied::NotHere, ..failure }
 }
 
@@ -384,12 +391,12 @@ fn overloaded(message: impl Into<String>) -> Failure {
 fn full(no_room: &NoRoom, message: String) -> Failure {
     let (reason, numbers) = match *no_room {
         NoRoom::Quota { actual, asked, allowed } => {
-            ("QUOTA_FULL", [("actual", actual), ("asked", asked), ("allowed", allowed)])
+            (Reason::QuotaFull, [("actual", actual), ("asked", asked), ("allowed", allowed)])
         }
         NoRoom::Disk { node, actual, allowed }
         | NoRoom::Inodes { node, actual, allowed }
         | NoRoom::Backlog { node, actual, allowed } => {
-            ("DISK_FULL", [("node", node), ("actual", actual), ("allowed", allowed)])
+            (Reason::DiskFull, [("node", node), ("actual", actual), ("allowed", allowed)])
         }
     };
     let fields = numbers.map(|(name, number)| (name, number.to_string())).to_vec();

@@ -7,10 +7,6 @@ use std::time::Duration;
 
 use crate::runtime::Instant;
 
-/// How a node's reason for not being ready begins once the wait is too long. Nodes and commands of other releases
-/// recognise this text in reports, so it must not change.
-pub(crate) const OVERDUE: &str = "writes have stopped: ";
-
 /// The term and index at which the log ended, and when that was first seen, oldest first. The proposer's limit on the
 /// entries in flight keeps this list short.
 #[derive(Default)]

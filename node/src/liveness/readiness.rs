@@ -9,7 +9,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::commit_wait::OVERDUE;
+use holdfast_proto::v1::NotReadyKind;
+
 use super::outlook::Outlook;
 use super::timers::{COMMIT_WAIT_MAX, UNREACHABLE_AFTER};
 
@@ -33,7 +34,7 @@ pub(crate) enum NotReady {
     NoQuorum { limit_ms: u64 },
     #[error("the leader, n{leader}, has no quorum that stores its entries")]
     CannotCommit { leader: u64 },
-    #[error("{OVERDUE}an entry has waited {seconds} s for its commit")]
+    #[error("writes have stopped: an entry has waited {seconds} s for its commit")]
     Overdue { seconds: u64 },
     #[error("this node has not yet applied an entry of the new leader, n{leader}")]
     NewLeader { leader: u64 },
@@ -43,7 +44,7 @@ pub(crate) enum NotReady {
     CatchingUp { applied: u64, committed: u64 },
     #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
     Unreachable { leader: u64, cause: String },
-    #[error("{0}")]
+    #[error("moved: {0}")]
     Moved(String),
     #[error("{0}")]
     WritesRefused(String),
@@ -82,6 +83,25 @@ pub(crate) struct Follower {
     pub(crate) behind: Option<u64>,
     /// How long its calls to the leader have failed, and why.
     pub(crate) failing: Option<(Duration, String)>,
+}
+
+impl NotReady {
+    pub(crate) fn kind(&self) -> NotReadyKind {
+        match self {
+            NotReady::Overdue { .. } => NotReadyKind::Overdue,
+            NotReady::Moved(_) => NotReadyKind::Moved,
+            NotReady::NoLeader { .. }
+            | NotReady::Silent { .. }
+            | NotReady::NoQuorum { .. }
+            | NotReady::CannotCommit { .. }
+            | NotReady::NewLeader { .. }
+            | NotReady::Behind { .. }
+            | NotReady::CatchingUp { .. }
+            | NotReady::Unreachable { .. }
+            | NotReady::WritesRefused(_)
+            | NotReady::Stopping(_) => NotReadyKind::Other,
+        }
+    }
 }
 
 impl Facts {

@@ -152,7 +152,7 @@ impl Scenario {
             silent_for_ms: args.has("silent").then_some(300),
             outlook: self.outlook,
             slow: args.has("slow-disk").then(|| "the disk is slow".to_owned()),
-            moved: args.has("moved").then(|| "moved: waiting for n3".to_owned()),
+            moved: args.has("moved").then(|| "waiting for n3".to_owned()),
         };
         Ok(facts
             .judge()

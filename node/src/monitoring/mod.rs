@@ -10,7 +10,7 @@ pub mod namespaces;
 pub mod plugin;
 #[cfg(not(feature = "sim"))]
 pub mod schema;
-pub(crate) mod unready;
+pub(crate) mod sentences;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod withheld;
 pub mod words;

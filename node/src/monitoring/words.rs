@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-// Nodes and commands of other releases send and recognise these two prefixes, so their text must not change.
-/// The prefix of a node's reason for not being ready, while it waits for the other voters after a move.
-pub const MOVED: &str = "moved: ";
-/// The prefix of an empty node's reason for refusing calls.
-pub const WAITING_TO_JOIN: &str = "waiting to join a cluster: ";
+/// A sentence of the form `label: detail` without its label, for use inside another sentence.
+pub(crate) fn detail(sentence: &str) -> &str {
+    sentence.split_once(": ").map_or(sentence, |(_, detail)| detail)
+}
 
 /// The units of a duration and their lengths in milliseconds, longest first.
 const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];

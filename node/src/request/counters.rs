@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_machine::Response;
+use holdfast_proto::v1::Reason;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -14,7 +15,7 @@ use super::read::ReadFailed;
 pub(crate) type Outcome = [(&'static str, &'static str); 1];
 
 /// The metric label `reason`. Its values are constants, so the number of time series is bounded.
-pub(crate) type Reason = [(&'static str, &'static str); 1];
+pub(crate) type ReasonLabel = [(&'static str, &'static str); 1];
 
 /// The outcomes of writes, as reported to their callers.
 const APPLIED: Outcome = [("outcome", "applied")];
@@ -32,7 +33,7 @@ pub(crate) struct Counters {
     pub(crate) writes: Family<Outcome, Counter>,
     pub(crate) write_seconds: Histogram,
     pub(crate) reads: Family<Outcome, Counter>,
-    pub(crate) refusals: Family<Reason, Counter>,
+    pub(crate) refusals: Family<ReasonLabel, Counter>,
 }
 
 impl Default for Counters {
@@ -51,8 +52,10 @@ impl Default for Counters {
         for outcome in [LINEARIZABLE, LOCAL, FAILED] {
             drop(counters.reads.get_or_create(&outcome));
         }
-        for reason in ["NO_LEADER", "OVERLOADED", "UNAUTHENTICATED", "FORBIDDEN"] {
-            drop(counters.refusals.get_or_create(&[("reason", reason)]));
+        for reason in
+            [Reason::NoLeader, Reason::Overloaded, Reason::Unauthenticated, Reason::Forbidden]
+        {
+            drop(counters.refusals.get_or_create(&[("reason", reason.as_str_name())]));
         }
         counters
     }

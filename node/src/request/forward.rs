@@ -11,6 +11,7 @@ use bytes::Bytes;
 use holdfast_machine::{Request, Response};
 use holdfast_proto::peer;
 use holdfast_proto::peer::forward_response::Outcome;
+use holdfast_proto::v1::Reason;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
@@ -276,56 +277,51 @@ pub(crate) fn outcome_to_wire(attempt: Attempt) -> Outcome {
 fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotProposed {
     let mut not = peer::NotProposed { message, ..Default::default() };
     let word = match reason {
-        NotProposed::NotLeader => NOT_LEADER,
-        NotProposed::Overloaded => OVERLOADED,
-        NotProposed::Stopping => STOPPING,
+        NotProposed::NotLeader => Reason::NotLeader,
+        NotProposed::Overloaded => Reason::Overloaded,
+        NotProposed::Stopping => Reason::Stopping,
         NotProposed::NoRoom(NoRoom::Quota { actual, asked, allowed }) => {
             (not.actual_bytes, not.asked_bytes, not.allowed_bytes) = (actual, asked, allowed);
-            QUOTA_FULL
+            Reason::QuotaFull
         }
         NotProposed::NoRoom(NoRoom::Disk { node, actual, allowed }) => {
             (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
-            DISK_FULL
+            Reason::DiskFull
         }
         NotProposed::NoRoom(NoRoom::Backlog { node, actual, allowed }) => {
             (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
             not.backlog = true;
-            DISK_FULL
+            Reason::DiskFull
         }
         NotProposed::NoRoom(NoRoom::Inodes { node, actual, allowed }) => {
             (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
             not.counts_inodes = true;
-            DISK_FULL
+            Reason::DiskFull
         }
     };
-    word.clone_into(&mut not.reason);
+    not.reason = word.to_string();
     not
 }
 
 /// Decodes why a request was not proposed. A newer node may send an unknown reason; a retry is safe even then.
 fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     let (actual, asked, allowed) = (not.actual_bytes, not.asked_bytes, not.allowed_bytes);
-    match not.reason.as_str() {
-        OVERLOADED => NotProposed::Overloaded,
-        STOPPING => NotProposed::Stopping,
-        QUOTA_FULL => NotProposed::NoRoom(NoRoom::Quota { actual, asked, allowed }),
-        DISK_FULL if not.counts_inodes => {
+    match Reason::from_str_name(&not.reason) {
+        Some(Reason::Overloaded) => NotProposed::Overloaded,
+        Some(Reason::Stopping) => NotProposed::Stopping,
+        Some(Reason::QuotaFull) => NotProposed::NoRoom(NoRoom::Quota { actual, asked, allowed }),
+        Some(Reason::DiskFull) if not.counts_inodes => {
             NotProposed::NoRoom(NoRoom::Inodes { node: not.node_id, actual, allowed })
         }
-        DISK_FULL if not.backlog => {
+        Some(Reason::DiskFull) if not.backlog => {
             NotProposed::NoRoom(NoRoom::Backlog { node: not.node_id, actual, allowed })
         }
-        DISK_FULL => NotProposed::NoRoom(NoRoom::Disk { node: not.node_id, actual, allowed }),
+        Some(Reason::DiskFull) => {
+            NotProposed::NoRoom(NoRoom::Disk { node: not.node_id, actual, allowed })
+        }
         _ => NotProposed::NotLeader,
     }
 }
-
-/// Stable names of the reasons why a request was not proposed.
-const NOT_LEADER: &str = "NOT_LEADER";
-const OVERLOADED: &str = "OVERLOADED";
-const STOPPING: &str = "STOPPING";
-const QUOTA_FULL: &str = "QUOTA_FULL";
-const DISK_FULL: &str = "DISK_FULL";
 
 #[cfg(test)]
 mod tests {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, Stream, StreamExt as _};
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::cluster_client::ClusterClient;
 use holdfast_proto::{succeeds, v1};
 use tonic_types::StatusExt as _;
@@ -104,9 +105,9 @@ async fn look(plain: &Dialer, endpoint: &str, patience: Duration) -> Option<Foun
     let mut client = ClusterClient::new(channel);
     match runtime::until(runtime::now() + patience, client.status(v1::StatusRequest {})).await? {
         Ok(answer) => Some(Found::Cluster(answer.into_inner().header?.cluster_id)),
-        Err(status) => match status.get_details_error_info()?.reason.as_str() {
-            "TLS_REQUIRED" => Some(Found::Secured),
-            "FOREIGN_USER" => Some(Found::OfOtherUser),
+        Err(status) => match Reason::from_str_name(&status.get_details_error_info()?.reason) {
+            Some(Reason::TlsRequired) => Some(Found::Secured),
+            Some(Reason::ForeignUser) => Some(Found::OfOtherUser),
             _ => None,
         },
     }

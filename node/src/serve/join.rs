@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_proto::secrets::Token;
 use holdfast_proto::tls::Untrusted;
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::cluster_client::ClusterClient;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -163,8 +164,8 @@ impl Asking<'_> {
     fn refusal(&self, status: &tonic::Status, node_id: u64) -> Option<ServeError> {
         let info = status.get_details_error_info()?;
         let message = status.message();
-        let error = match info.reason.as_str() {
-            "WIPED_DIRECTORY" => ServeError::new(
+        let error = match Reason::from_str_name(&info.reason) {
+            Some(Reason::WipedDirectory) => ServeError::new(
                 "wiped-directory",
                 format!("the cluster refuses this directory as n{node_id}"),
                 format!("{message}; this directory is new: was the old one wiped?"),
@@ -173,41 +174,45 @@ impl Asking<'_> {
                      n{node_id}), then join with an empty directory and without --node-id"
                 ),
             ),
-            "COPIED_DIRECTORY" => ServeError::new(
+            Some(Reason::CopiedDirectory) => ServeError::new(
                 "copied-directory",
                 "the cluster refuses this directory",
                 message,
                 "stop this node and join with an empty directory; never run a copy beside its original",
             ),
-            "ID_USED_BEFORE" => ServeError::new(
+            Some(Reason::IdUsedBefore) => ServeError::new(
                 "id-used-before",
                 format!("the cluster refuses the id n{node_id}"),
                 message,
                 "omit --node-id; the cluster then chooses an id",
             ),
             // The cluster sends this code if a member already has the address.
-            "BAD_REQUEST" if self.roster.is_none() => ServeError::new(
+            Some(Reason::BadRequest) if self.roster.is_none() => ServeError::new(
                 "join-failed",
                 "the cluster refuses this node",
                 message,
                 format!("{MOUNTED} Otherwise {ADVERTISED}"),
             ),
-            "BAD_REQUEST" => {
+            Some(Reason::BadRequest) => {
                 ServeError::new("join-failed", "the cluster refuses this node", message, ADVERTISED)
             }
             // The message says what to do.
-            "NAME_REFUSED" => {
+            Some(Reason::NameRefused) => {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
-            "FOREIGN_USER" if self.roster.is_none() => ServeError::new(
+            Some(Reason::ForeignUser) if self.roster.is_none() => ServeError::new(
                 "foreign-user",
                 "the cluster refuses this node",
                 message,
                 "run all nodes as one user, or let each node allow the users of the others",
             ),
-            "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
+            Some(Reason::LoopbackOnly) if self.roster.is_none() => {
+                protection::loopback_only(message)
+            }
             // Only a new node gives up. For a member, these codes mean that one of the two nodes lags, so it retries.
-            "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
+            Some(Reason::NotInvited | Reason::Unauthenticated | Reason::TlsRequired)
+                if self.roster.is_none() =>
+            {
                 not_invited("the cluster refuses this node", message)
             }
             _ => return None,

@@ -16,6 +16,7 @@ use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
+use holdfast_proto::v1::Reason;
 use tonic::service::Routes;
 
 use crate::grpc::access::caller::is_probe;
@@ -71,11 +72,12 @@ async fn client_port(State(front): State<Arc<Front>>, request: Request, next: Ne
     let (version, path) = (request.version(), request.uri().path());
     let foreign_user = front.guard.foreign_user(&request).filter(|_| !is_probe(path));
     let mut response = if let Some(user) = foreign_user {
-        front.node.iter().for_each(|node| node.counters.refused("FOREIGN_USER"));
+        front.node.iter().for_each(|node| node.counters.refused(Reason::ForeignUser.as_str_name()));
         Box::pin(refuse(user, request)).await
     } else if UNGUARDED.contains(&path) {
         next.run(request).await
     } else if path == "/metrics" {
+        // `identify` checks a scraper's credential, so skip the status page's check.
         Box::pin(web::front(&front.guard, false, request, next)).await
     } else if web::has(path) {
         let is_secured = front.node.as_ref().is_some_and(|node| node.peers.security().is_secured());

@@ -21,7 +21,6 @@ use super::{ServeError, found};
 use crate::config::{Config, Start, host_and_port};
 use crate::grpc::peer::gate::Gate;
 use crate::grpc::services::waiting::{Seed, Waiting};
-use crate::monitoring::words::WAITING_TO_JOIN;
 use crate::raft::network::Dialer;
 use crate::raft::types::Member;
 use crate::request::node::Node;
@@ -100,7 +99,8 @@ pub(super) async fn wait(
     let pending = newcomer.identity;
     let joining = asking.join_first(newcomer, &others, RETRY_PAUSE, |asked| {
         let why = explain(asked);
-        waiting.explain(&format!("{WAITING_TO_JOIN}{why}"));
+        // The command of the previous release recognises an empty node by this beginning.
+        waiting.explain(&format!("waiting to join a cluster: {why}"));
         Ok(why)
     });
     waiting.until(pending, joining).await

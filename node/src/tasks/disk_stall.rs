@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::peer;
+use holdfast_proto::v1::AlarmKind;
 
 use crate::liveness::timers::{COMMIT_WAIT_MAX, HANGS_AFTER, KEEPS_UP_WITHIN, SLOW_FOR};
 use crate::monitoring::alarm;
@@ -102,7 +103,7 @@ impl Node {
         peer::SpaceResponse {
             disk_waits_ms: millis(self.waits_for_disk().hangs),
             sync_ms: millis(self.log.sync_peak().get().max(self.log.unsynced_for())),
-            slow: self.alarms.is_raised(alarm::DISK_SLOW),
+            slow: self.alarms.text(alarm::SLOW_DISK).is_some(),
             ..Default::default()
         }
     }
@@ -142,7 +143,7 @@ async fn look(node: &Node, disk: &mut Disk) -> Duration {
         node.raft.runtime_config().elect(may_stand);
     }
     let Some(stall) = disk.stall else {
-        node.alarms.clear_if(alarm::DISK_SLOW, |text| !text.starts_with(alarm::DISK_UNREAD));
+        node.alarms.clear(AlarmKind::DiskSlow);
         return next;
     };
     let leader = node.lead.borrow().leader.clone();
@@ -152,7 +153,7 @@ async fn look(node: &Node, disk: &mut Disk) -> Duration {
     {
         text += "; it stays leader, since no majority of the other voters has disks that keep up";
     }
-    node.alarms.raise(alarm::DISK_SLOW, text);
+    node.alarms.raise(AlarmKind::DiskSlow, text);
     next
 }
 

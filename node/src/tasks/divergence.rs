@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::monitoring::alarm;
+use holdfast_proto::v1::AlarmKind;
+
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -36,10 +37,10 @@ pub(crate) async fn watch(node: Arc<Node>) -> String {
         let Some((index, own, others)) = collect(&node).await else { continue };
         let voters = node.raft.voter_ids().count();
         match judge(own, &others, voters) {
-            Verdict::Agree => node.alarms.clear(alarm::DIVERGED),
+            Verdict::Agree => node.alarms.clear(AlarmKind::Diverged),
             Verdict::Unclear => {
                 let text = format!("voters have different states at index {index}");
-                node.alarms.raise(alarm::DIVERGED, text);
+                node.alarms.raise(AlarmKind::Diverged, text);
             }
             Verdict::Wrong => {
                 if node.is_leader() {

@@ -9,8 +9,9 @@
 //! - The port in `Host` is ignored, because tunnels and proxies change the port.
 //! - Another origin may not read, embed or frame any response.
 //!
-//! These checks are not access control: any program can send headers that pass. The refusal of another user of the
-//! machine is, and this module only words it.
+//! These checks are not access control: any program can send headers that pass.
+//!
+//! This module also words the refusal of another user of the machine, which `security::users` decides.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,6 +23,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use holdfast_proto::v1::Reason;
 
 use crate::config::{Config, host_and_port};
 use crate::grpc::access::link::Link;
@@ -46,6 +48,8 @@ pub struct Guard {
 pub struct Refused {
     /// `foreign-host`, `foreign-origin` or `foreign-user`.
     pub code: &'static str,
+    /// The same for programs.
+    pub reason: Reason,
     /// What is wrong with the request.
     pub cause: String,
     /// How to fix the request.
@@ -115,7 +119,7 @@ impl Guard {
             ),
             None => "use an IP address or localhost".to_owned(),
         };
-        Refused { code: "foreign-host", cause, help }
+        Refused { code: "foreign-host", reason: Reason::ForeignHost, cause, help }
     }
 }
 
@@ -128,14 +132,10 @@ impl Refused {
         let (who, name) = runtime::blocking(move || user.describe()).await;
         Refused {
             code: "foreign-user",
+            reason: Reason::ForeignUser,
             cause: format!("this node does not serve {who}"),
             help: format!("the node's owner can admit it with --allow-user {name}"),
         }
-    }
-
-    /// The code as the reason of a gRPC status.
-    pub(crate) fn reason(&self) -> String {
-        self.code.to_uppercase().replace('-', "_")
     }
 
     /// Like [`Refused::response`], but a gRPC call gets a status that tells its client not to retry.
@@ -144,12 +144,12 @@ impl Refused {
             return self.response();
         }
         let message = format!("{}; {}", self.cause, self.help);
-        to_stranger(tonic::Code::PermissionDenied, &self.reason(), &message).into_http()
+        to_stranger(tonic::Code::PermissionDenied, self.reason, &message).into_http()
     }
 
     /// Builds a plain-text HTTP response with the error code, the cause and the help text.
     pub fn response(&self) -> Response {
-        let Refused { code, cause, help } = self;
+        let Refused { code, cause, help, .. } = self;
         let text = format!("error[{code}]: {cause}\n   help: {help}\n");
         let mut response = (Refused::STATUS, text).into_response();
         protect(response.headers_mut());
@@ -195,6 +195,7 @@ fn check_origin<B>(request: &Request<B>) -> Result<(), Refused> {
     }
     Err(Refused {
         code: "foreign-origin",
+        reason: Reason::ForeignOrigin,
         cause: "a page of another web site has sent this request".to_owned(),
         help: "type the address into the browser, or call it from a program that sends no Origin; \
                a proxy must pass on Host with its port"

@@ -9,9 +9,6 @@ use super::places::Places;
 use super::state_file::LocalCluster;
 use crate::output::{Code, Failure, Outcome};
 
-/// The start of the error of [`check`].
-pub(crate) const FOREIGN: &str = "belongs to another cluster";
-
 static CHOSEN: OnceLock<(Places, String)> = OnceLock::new();
 
 /// Restricts this command to a local cluster, and returns its endpoints.
@@ -33,7 +30,7 @@ pub(crate) fn id() -> Option<&'static str> {
 /// Fails if the node that has answered with `cluster_id` belongs to another cluster than the chosen one.
 pub(crate) fn check(cluster_id: &str) -> Result<(), String> {
     match id().is_some_and(|id| id != cluster_id) {
-        true => Err(format!("{FOREIGN}, {cluster_id}")),
+        true => Err(format!("belongs to another cluster, {cluster_id}")),
         false => Ok(()),
     }
 }

@@ -108,12 +108,14 @@ fn json_has_the_names_and_no_lists_of_a_master_without_a_lease() {
             "master": "a", "alive": false, "layout": "shared",
             "schedulers": null, "shared_changesources": null, "last_takeover": null,
             "site": null, "role": null, "workers": null, "drain": null, "held": [],
+            "held_kinds": null,
         },
         {
             "master": "b", "alive": true, "layout": "shared",
             "schedulers": ["s000", "s001"], "shared_changesources": ["docs", "git", "hook"],
             "last_takeover": { "from": "a", "what": "claims", "at_unix_ms": "9820000" },
             "site": null, "role": null, "workers": null, "drain": null, "held": [],
+            "held_kinds": null,
         },
     ]);
     assert_eq!(buildbot["masters"], masters);

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use holdfast_node::diagnosis::are_forked;
-use holdfast_node::words::WAITING_TO_JOIN;
 
 use super::{Assessment, Verdict};
 use crate::cluster::local::chosen;
+use crate::cluster::probe::Unseen;
 use crate::cluster::service;
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
@@ -82,6 +82,14 @@ impl Assessment {
     }
 
     fn no_quorum(&self) -> Failure {
+        if let (None, Some(ready)) = (self.judge, self.reference.as_ref().filter(|it| it.ready)) {
+            let name = node_name(ready.header.node_id);
+            return Failure::new(Code::NoQuorum, "no node can tell whether writes commit")
+                .cause(format!("{name} is ready, but has given no verdict"))
+                .help(
+                    "look again in a second. If the nodes run an old release, upgrade them first",
+                );
+        }
         let Some(outage) = self.cluster().outage(self.doubt()) else {
             return self.heard_from_nobody();
         };
@@ -90,11 +98,7 @@ impl Assessment {
 
     /// Returns a reason to think that the unreachable voters may still have a quorum, or `None` if there is no reason.
     fn doubt(&self) -> Option<String> {
-        let known = self.reference.as_ref()?;
-        let name = node_name(known.header.node_id);
-        if self.judge.is_none() && known.ready {
-            return Some(format!("{name} is ready, but has given no verdict yet"));
-        }
+        let name = node_name(self.reference.as_ref()?.header.node_id);
         let is_direct = self.nodes.iter().any(|node| self.answering.contains(&node.endpoint));
         (!is_direct).then(|| format!("{name} answers through a proxy, and may only be cut off"))
     }
@@ -103,9 +107,15 @@ impl Assessment {
         let tried: Vec<String> = self
             .nodes
             .iter()
-            .map(|node| format!("{}: {}", node.endpoint, node.reason.clone().unwrap_or_default()))
+            .map(|node| {
+                format!(
+                    "{}: {}",
+                    node.endpoint,
+                    node.reason.as_ref().map(Unseen::to_string).unwrap_or_default()
+                )
+            })
             .collect();
-        if tried.iter().any(|line| line.contains(WAITING_TO_JOIN)) {
+        if self.nodes.iter().any(|node| matches!(node.reason, Some(Unseen::NotServing(_)))) {
             let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
             return tried.into_iter().fold(failure, Failure::and_cause);
         }

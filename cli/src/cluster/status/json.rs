@@ -44,6 +44,6 @@ pub(crate) fn node(node: &NodeView) -> Value {
     let mut json = shared.json();
     json["answers"] = status.is_some().into();
     json["revision"] = status.map(|status| status.header.revision.to_string()).into();
-    json["reason"] = node.reason.as_deref().into();
+    json["reason"] = node.reason.as_ref().map(ToString::to_string).into();
     json
 }

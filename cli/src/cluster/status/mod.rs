@@ -22,10 +22,10 @@ pub(crate) mod text;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_client::health::{self, BrokenLink, ClusterHealth, Link, NodeReport};
-use holdfast_node::diagnosis::{self, Cluster};
+use holdfast_client::health::{self, AlarmKind, BrokenLink, ClusterHealth, Link, NodeReport};
+use holdfast_node::diagnosis::{self, Alarm, Cluster};
 
-use super::probe::{self, Answers, Member, NodeStatus, Probe, Seen};
+use super::probe::{self, Answers, Member, NodeStatus, Probe, Seen, Unseen};
 use crate::output::Exit;
 use crate::words::node_name;
 
@@ -62,7 +62,7 @@ pub(crate) struct NodeView {
     /// The status that the node reported to the caller.
     pub(crate) status: Option<NodeStatus>,
     /// Why the node did not answer the caller.
-    pub(crate) reason: Option<String>,
+    pub(crate) reason: Option<Unseen>,
     /// The node's state, as the cluster sees it.
     pub(crate) state: State,
     /// What is wrong with this node, if the cluster reports a cause.
@@ -89,8 +89,8 @@ pub(crate) struct Assessment {
     pub(crate) term: u64,
     /// Number of voters that may now fail without stopping writes.
     pub(crate) can_lose: usize,
-    /// Active alarms, as (node, text).
-    pub(crate) alarms: Vec<(u64, String)>,
+    /// Active alarms, each with the id of its node.
+    pub(crate) alarms: Vec<(u64, Alarm)>,
     /// The connections that fail between two nodes although the leader can reach both nodes.
     pub(crate) broken_links: Vec<BrokenLink>,
     /// Nodes of other clusters that answered, as (endpoint, cluster).
@@ -167,7 +167,10 @@ fn collect(seen: &BTreeMap<String, Seen>) -> Assessment {
         nodes = seen.iter().map(|(endpoint, answer)| NodeView::at(endpoint, answer)).collect();
     }
     nodes.sort_by_key(|node| node.id);
-    let foreign = |s: &NodeStatus| format!("answers for another cluster, {}", s.header.cluster_id);
+    let foreign = |s: &NodeStatus| Alarm {
+        kind: AlarmKind::Unspecified,
+        line: format!("answers for another cluster, {}", s.header.cluster_id),
+    };
     Assessment {
         verdict: if reference.is_some() { Verdict::NoQuorum } else { Verdict::Unreachable },
         judge: None,
@@ -271,8 +274,9 @@ impl Assessment {
 
     /// Adds each member's own alarms to `self.alarms`.
     fn add_alarms(&mut self) {
+        self.nodes.iter_mut().flat_map(|node| &mut node.report).for_each(diagnosis::add_kinds);
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
-        let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
+        let own = own.flat_map(|(id, alarms)| alarms.into_iter().map(move |alarm| (id, alarm)));
         self.alarms.splice(..0, own);
         if self.verdict == Verdict::Healthy && !self.alarms.is_empty() {
             self.verdict = Verdict::Degraded;
@@ -352,19 +356,23 @@ impl NodeView {
             voter: self.voter,
             state: self.state,
             answers_caller: self.status.is_some(),
-            problem: self.problem.clone().or_else(|| self.reason.clone()),
+            problem: self.problem.clone().or_else(|| self.reason.as_ref().map(Unseen::to_string)),
             silent: self.silent,
             version: self.version().map(str::to_owned),
             report: self.report.clone(),
         }
     }
 
-    fn alarms(&self) -> &[String] {
-        let reported = self.report.as_ref().map(|report| &report.alarms);
-        reported.or(self.status.as_ref().map(|status| &status.alarms)).map_or(&[], |alarms| alarms)
+    fn alarms(&self) -> Vec<Alarm> {
+        if let Some(report) = &self.report {
+            return Alarm::of(report).collect();
+        }
+        // A status has no kinds. It stands in for a report that has not arrived in time.
+        let lines = self.status.iter().flat_map(|status| &status.alarms);
+        lines.map(|line| Alarm { kind: AlarmKind::Unspecified, line: line.clone() }).collect()
     }
 
-    fn of_member(member: &Member, status: Option<&NodeStatus>, reason: Option<&String>) -> Self {
+    fn of_member(member: &Member, status: Option<&NodeStatus>, reason: Option<&Unseen>) -> Self {
         Self {
             id: Some(member.node_id),
             endpoint: member.client_endpoint.clone(),

@@ -5,7 +5,7 @@ use holdfast_client::health::{
 };
 
 use super::{Assessment, assess};
-use crate::cluster::probe::Answers;
+use crate::cluster::probe::{Answers, Unseen};
 use crate::cluster::testing::{member, node_status};
 
 /// A fake cluster of three voters, which all report the same cluster health.
@@ -104,7 +104,7 @@ impl Scene {
         for id in members.iter().map(|member| member.node_id) {
             let seen = match self.reached.contains(&id) {
                 true => Ok(node_status(id, self.health.leader_id, &members)),
-                false => Err("connection refused".to_owned()),
+                false => Err(Unseen::Failed("connection refused".to_owned())),
             };
             answers.health.extend(seen.is_ok().then(|| (endpoint(id), self.health.clone())));
             answers.seen.insert(endpoint(id), seen);

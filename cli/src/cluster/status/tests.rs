@@ -162,7 +162,7 @@ fn lost_disks_are_mentioned_only_if_the_majority_is_away() {
     );
 
     let mut tunnel = scene.answers();
-    let refused = Err("connection refused".to_owned());
+    let refused = Err(Unseen::Failed("connection refused".to_owned()));
     let seen = tunnel.seen.insert(endpoint(1), refused).unwrap();
     tunnel.seen.insert("localhost:1".to_owned(), seen);
     tunnel.health = [("localhost:1".to_owned(), scene.health.clone())].into();
@@ -199,7 +199,7 @@ fn a_node_of_another_cluster_is_no_member() {
     let mut answers = Scene::healthy().answers();
     status_of(&mut answers, 1).header.cluster_id = "another".to_owned();
     let assessment = assess(&answers);
-    assert_eq!(assessment.alarms[0].1, "answers for another cluster, another");
+    assert_eq!(assessment.alarms[0].1.line, "answers for another cluster, another");
     assert_eq!(
         plain(&assessment),
         "error[foreign-cluster]: nodes of different clusters answer\n  cause: 127.0.0.1:7490 and \

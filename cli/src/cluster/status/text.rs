@@ -17,7 +17,7 @@ pub(crate) fn text(assessment: &Assessment, sources: Option<(usize, usize)>) -> 
         lines.extend(node.problem.is_some().then(|| cluster.trouble(&node.member())));
     }
     for (node, alarm) in &assessment.alarms {
-        lines.push(format!("alarm {}: {alarm}", node_name(*node)));
+        lines.push(format!("alarm {}: {}", node_name(*node), alarm.line));
     }
     lines.extend(out_of_reach(assessment));
     let mut lines: Vec<String> = lines.iter().map(|line| one_line(line)).collect();

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use holdfast_client::ChangeSource;
+use holdfast_client::{ChangeSource, Reason};
 use serde_json::{Value, json};
 
 use super::claim::{claim_text, claimant_json, find, owner_cells, release_line};
@@ -89,7 +89,7 @@ async fn join(connection: &Connection, name: &str, group: &str, output: Output) 
         && owned.iter().all(|source| source.name != name)
     {
         let failure = Failure::new(Code::InUse, format!("the group {group} is owned"));
-        return Err(named(members[0], failure.field("reason", "CHANGE_SOURCE_IN_USE")));
+        return Err(named(members[0], failure.field("reason", Reason::ChangeSourceInUse)));
     }
     let id = connection.call(sources.find_id(name)).await?;
     let changed = match connection.call(sources.set_group(id, Some(group))).await {

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 
 use holdfast_client::candidate::{Candidate, Missed, Obstacle, Owned, Patience};
 use holdfast_client::grants::{Grants, Kind};
-use holdfast_client::{BootTime, Cause, Claimant, Client, Error, Fence, MoveListener};
+use holdfast_client::{BootTime, Cause, Claimant, Client, Error, Fence, MoveListener, Reason};
 use tokio::time::timeout;
 
 use super::claim::{claim_text, name_owns, name_taken, owned};
@@ -242,7 +242,7 @@ impl Grant for Claim {
         // `HeldClaim::release` would report a lease that expires during the call as a loss, after the command's end.
         let Fence { change_source, token } = self.owned.claim.fence();
         let was_held = match self.client.change_sources().release(change_source, token).await {
-            Err(error) if error.reason() == Some("UNKNOWN_CHANGE_SOURCE") => false,
+            Err(error) if error.known_reason() == Some(Reason::UnknownChangeSource) => false,
             released => released?,
         };
         // The change source is free. If this fails, only the name stays taken, for one ttl.

@@ -201,6 +201,15 @@ fn each_alarm_has_its_remedy() {
     }
 }
 
+#[test]
+fn the_kind_of_an_alarm_decides_its_remedy() {
+    let raise = |scene: &mut Scene| {
+        scene.report(3).alarms.push("any sentence".to_owned());
+        scene.report(3).push_alarm_kinds(holdfast_client::health::AlarmKind::DiskLow);
+    };
+    finds(raise, 6, &["problem alarm: alarm n3: any sentence |…free disk space on n3"]);
+}
+
 // guarantee: bounded-resources
 #[test]
 fn the_headline_says_when_writes_are_refused() {

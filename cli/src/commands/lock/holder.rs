@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use holdfast_client::grants::{self, Grants, Kind};
-use holdfast_client::{BootTime, Error, HeldLock, LockOptions, NamedLock, Slots};
+use holdfast_client::{BootTime, Error, HeldLock, LockOptions, NamedLock, Reason, Slots};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -59,7 +59,7 @@ impl Grant for HeldLock {
 
     async fn release(self) -> Result<bool, Error> {
         match HeldLock::release(self).await {
-            Err(error) if error.reason() == Some("LEASE_LOST") => Ok(false),
+            Err(error) if error.known_reason() == Some(Reason::LeaseLost) => Ok(false),
             released => released.map(|()| true),
         }
     }

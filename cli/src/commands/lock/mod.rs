@@ -8,7 +8,7 @@ mod withheld;
 
 use std::collections::BTreeSet;
 
-use holdfast_client::LockHolder;
+use holdfast_client::{LockHolder, Reason};
 use holdfast_node::schema;
 use jiff::Timestamp;
 
@@ -90,7 +90,7 @@ async fn release(
             false => masters.close_lease(*lease).await.map(|_| true),
         };
         match is_done {
-            Err(error) if error.reason() == Some("LEASE_LOST") => {}
+            Err(error) if error.known_reason() == Some(Reason::LeaseLost) => {}
             is_done => released += u32::from(connection.ok(is_done).await?),
         }
     }

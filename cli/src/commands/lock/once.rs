@@ -14,7 +14,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use holdfast_client::{Applied, Error, HeldLock, State};
+use holdfast_client::{Applied, Error, HeldLock, Reason, State};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -94,7 +94,7 @@ impl<'a> Record<'a> {
     pub(super) async fn find(&self, connection: &Connection) -> Outcome<Option<Run>> {
         let (state, key) = (connection.client.state(), &self.period.key);
         let mut found = state.get(self.object, key).await;
-        if found.as_ref().is_err_and(|error| error.reason() == Some("UNKNOWN_OBJECT")) {
+        if found.as_ref().is_err_and(|error| error.known_reason() == Some(Reason::UnknownObject)) {
             let new = connection.ok(state.find_object_id(&self.lock, CLASS).await).await?;
             let Some(object) = new else { return Ok(None) };
             found = state.get(object, key).await;

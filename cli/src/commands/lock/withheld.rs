@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use holdfast_client::{LockHolder, LockUse};
+use holdfast_client::{LockHolder, LockUse, Reason};
 use holdfast_node::recovery::WITHHELD;
 use holdfast_node::schema;
 use tokio::time::sleep;
@@ -54,7 +54,7 @@ pub(super) async fn release(
     let mut released = 0_u32;
     for lease in leases {
         match connection.client.masters().close_lease(lease).await {
-            Err(error) if error.reason() == Some("LEASE_LOST") => {}
+            Err(error) if error.known_reason() == Some(Reason::LeaseLost) => {}
             closed => released += connection.ok(closed).await.map(|_| 1)?,
         }
     }

@@ -4,6 +4,7 @@ use std::env::temp_dir;
 use std::path::PathBuf;
 
 use clap::Args;
+use holdfast_client::Reason;
 use holdfast_node::ServeError;
 use holdfast_node::recovery::{Salvage, Survey, Survivor};
 use serde_json::{Value, json};
@@ -163,8 +164,8 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let probe = Probe::new(&endpoints);
     let mut answers = probe.answering().await;
     if let Some(refusal) = probe.refusal() {
-        let (code, way_in) = match refusal.reason() {
-            Some("FOREIGN_USER") => (Code::ForeignUser, "run this command as root"),
+        let (code, way_in) = match refusal.known_reason() {
+            Some(Reason::ForeignUser) => (Code::ForeignUser, "run this command as root"),
             _ => (Code::Unauthenticated, "name any credential of the cluster with --credential"),
         };
         return Err(Failure::new(code, "a node is running, and the cluster may still work")

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::BufReader;
 use std::path::Path;
 
-use holdfast_client::{Error, Row, Written};
+use holdfast_client::{Error, Reason, Row, Written};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -128,7 +128,7 @@ pub(super) async fn import(
     if is_being_removed(connection).await? {
         return Err(Failure::new(Code::Refused, format!("namespace {namespace} is being removed"))
             .help("nothing was imported; holdfast namespace list shows what is left")
-            .field("reason", "BEING_REMOVED"));
+            .field("reason", Reason::BeingRemoved));
     }
     plan.compare(&Source::cluster(connection, false)).await?;
     if let Some((line, why)) = plan.conflict.as_ref().filter(|_| !mode.overwrite) {

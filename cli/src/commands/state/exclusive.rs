@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions, State};
+use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions, Reason, State};
 
 use super::value::{Newline, VALUE_BYTES_MAX, check_value, too_large};
 use crate::cluster::Connection;
@@ -75,7 +75,9 @@ impl Exclusive<'_> {
             Err(ExclusiveError::Callback(Unmade::Failed(failure))) => return Err(failure),
             Err(ExclusiveError::Callback(Unmade::Interrupted(exit))) => return Ok(Err(exit)),
             Err(ExclusiveError::Callback(Unmade::Lost)) => None,
-            Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => {
+            Err(ExclusiveError::Call(error))
+                if error.known_reason() == Some(Reason::CreationLost) =>
+            {
                 Some(error)
             }
             Err(ExclusiveError::Call(error)) => return Err(connection.explain(&error).await),

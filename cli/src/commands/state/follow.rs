@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Batch, Error};
+use holdfast_client::{Batch, Error, Reason};
 use serde_json::{Value, json};
 
 use super::source::Source;
@@ -41,7 +41,8 @@ pub(super) async fn run(
         }
     };
     let failure = connection.explain(&error).await;
-    let is_of_cursor = matches!(error.reason(), Some("OTHER_CLUSTER" | "BAD_CURSOR"));
+    let is_of_cursor =
+        matches!(error.known_reason(), Some(Reason::OtherCluster | Reason::BadCursor));
     Err(if is_of_cursor { failure.help(START_AGAIN) } else { failure })
 }
 

@@ -1,6 +1,6 @@
 //! The cluster's limits on the rows of an import. They are checked first, so that no import stops halfway for them.
 
-use holdfast_client::Row;
+use holdfast_client::{Reason, Row};
 
 use super::value::VALUE_BYTES_MAX;
 use crate::files::value_file;
@@ -24,7 +24,7 @@ impl Line<'_> {
         | Row::Object { id, .. }
         | Row::Value { object: id, .. }) = row;
         if !(1..=IMPORT_ID_MAX).contains(id) {
-            let reason = if *id > 0 { "OUT_OF_BOUNDS" } else { "BAD_ID" };
+            let reason = if *id > 0 { Reason::OutOfBounds } else { Reason::BadId };
             return Err(
                 self.refuse(reason, &format!("the id is {id}; ids are 1 to {IMPORT_ID_MAX}"))
             );
@@ -61,22 +61,22 @@ impl Line<'_> {
             return Ok(());
         }
         let why = format!("the value is {bytes} bytes; the limit is {VALUE_BYTES_MAX}");
-        Err(self.refuse("VALUE_TOO_LARGE", &why))
+        Err(self.refuse(Reason::ValueTooLarge, &why))
     }
 
     fn check_name(self, what: &str, name: &str) -> Outcome<()> {
         match name.len() {
-            0 => Err(self.refuse("NAME_EMPTY", &format!("the {what} is empty"))),
+            0 => Err(self.refuse(Reason::NameEmpty, &format!("the {what} is empty"))),
             1..=NAME_BYTES_MAX => Ok(()),
             bytes => {
                 let why = format!("the {what} is {bytes} bytes; the limit is {NAME_BYTES_MAX}");
-                Err(self.refuse("NAME_TOO_LONG", &why))
+                Err(self.refuse(Reason::NameTooLong, &why))
             }
         }
     }
 
     /// The error that the cluster would give.
-    fn refuse(self, reason: &str, why: &str) -> Failure {
+    fn refuse(self, reason: Reason, why: &str) -> Failure {
         Failure::new(Code::BadRequest, format!("line {} of {}: {why}", self.number, self.file))
             .help("nothing was imported; correct it, and repeat")
             .field("reason", reason)

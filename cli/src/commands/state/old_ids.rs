@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::Row;
+use holdfast_client::{Reason, Row};
 
 use super::source::is_being_removed;
 use crate::cluster::Connection;
@@ -25,9 +25,9 @@ pub(super) async fn bring_back(
         let Err(error) = connection.client.state().import(vec![row.clone()]).await else {
             return Ok(());
         };
-        match error.reason() {
-            Some("IMPORT_CONFLICT" | "FORBIDDEN" | "OUT_OF_BOUNDS") => return Ok(()),
-            Some("BEING_REMOVED") if !is_being_removed(connection).await? => {}
+        match error.known_reason() {
+            Some(Reason::ImportConflict | Reason::Forbidden | Reason::OutOfBounds) => return Ok(()),
+            Some(Reason::BeingRemoved) if !is_being_removed(connection).await? => {}
             _ => return Err(connection.explain(&error).await),
         }
         waiting.get_or_insert_with(|| Progress::start(output, "waiting for a removal to end"));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use holdfast_client::{Export, Object, Page, Row, StateItem, Value};
+use holdfast_client::{Export, Object, Page, Reason, Row, StateItem, Value};
 use holdfast_node::recovery::Contents;
 
 use crate::cluster::{CallArgs, Connection, credential};
@@ -80,7 +80,7 @@ impl Source {
         object: &ObjectName,
         read: impl Fn(i64) -> F,
     ) -> Outcome<(i64, T)> {
-        let (is_gone, mut lookups) = (("reason", "UNKNOWN_OBJECT".to_owned()), 0);
+        let (is_gone, mut lookups) = (("reason", Reason::UnknownObject.to_string()), 0);
         loop {
             let id = self.existing(object).await?;
             match read(id).await {

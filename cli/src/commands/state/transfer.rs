@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter};
 use std::path::Path;
 
-use holdfast_client::{Error, Row, State};
+use holdfast_client::{Error, Reason, Row, State};
 use holdfast_proto::secrets::sha256;
 use serde_json::{Value, json};
 
@@ -276,7 +276,9 @@ impl<'a> Batches<'a> {
                 self.written += written;
                 Ok(())
             }
-            Err(Error::Refused { reason, fields, .. }) if reason == "IMPORT_CONFLICT" => {
+            Err(Error::Refused { reason, fields, .. })
+                if reason == Reason::ImportConflict.as_str_name() =>
+            {
                 Err(self.conflict(&fields, &lines))
             }
             Err(error) => Err(self.place(self.connection.explain(&error).await, &lines)),

@@ -1,6 +1,7 @@
 //! Reads and checks a value from the command line or stdin, for `state` and `stm`.
 
 use clap::Args;
+use holdfast_client::Reason;
 use serde::de::IgnoredAny;
 
 use crate::files::{Input, input};
@@ -66,7 +67,7 @@ fn read_stdin() -> Outcome<Vec<u8>> {
 pub(super) fn too_large(name: &str) -> Failure {
     input::too_large(name, None, VALUE_BYTES_MAX)
         .help("nothing was written; a stored object may be larger: holdfast object save FILE")
-        .field("reason", "VALUE_TOO_LARGE")
+        .field("reason", Reason::ValueTooLarge)
 }
 
 /// Refuses a value that is not JSON. `alternative` tells the user how to store the value anyway.

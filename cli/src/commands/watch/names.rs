@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use holdfast_client::{Error, Event, Object};
+use holdfast_client::{Error, Event, Object, Reason};
 
 use crate::cluster::Connection;
 use crate::output::Outcome;
@@ -93,7 +93,7 @@ impl Names {
 
 fn empty_if_removed<T>(listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
     match listed {
-        Err(error) if error.reason() == Some("UNKNOWN_OBJECT") => Ok(Vec::new()),
+        Err(error) if error.known_reason() == Some(Reason::UnknownObject) => Ok(Vec::new()),
         listed => listed,
     }
 }

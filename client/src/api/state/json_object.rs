@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Code;
@@ -215,7 +216,7 @@ impl JsonObject {
 
     /// Forgets the id if `error` refuses it. Returns whether to repeat the call.
     fn forgets(&self, error: &Error, lookups: &mut u32) -> bool {
-        if !matches!(error.reason(), Some("UNKNOWN_OBJECT" | "OTHER_CLUSTER")) {
+        if !matches!(error.known_reason(), Some(Reason::UnknownObject | Reason::OtherCluster)) {
             return false;
         }
         *locked(&self.known) = None;

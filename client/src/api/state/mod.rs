@@ -16,6 +16,7 @@ pub(super) mod turn_end;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use self::turn_end::TurnEnd;
@@ -374,7 +375,7 @@ impl State {
         if response.is_object_gone {
             let namespace = self.client.namespace();
             return Err(Error::Refused {
-                reason: "UNKNOWN_OBJECT".to_owned(),
+                reason: Reason::UnknownObject.to_string(),
                 code: Code::NotFound,
                 message: format!(
                     "object {object} was removed, or is not of namespace {namespace}; look its name up again"
@@ -480,7 +481,7 @@ fn check_size(bytes: &[u8]) -> Result<(), Error> {
     let message =
         format!("value is {} bytes; the limit is {}", grouped(actual), grouped(VALUE_BYTES_MAX));
     let fields = [("actual", &*actual.to_string()), ("allowed", &VALUE_BYTES_MAX.to_string())];
-    Err(Error::refused("VALUE_TOO_LARGE", Code::InvalidArgument, message, &fields))
+    Err(Error::refused(Reason::ValueTooLarge, Code::InvalidArgument, message, &fields))
 }
 
 numbered! {

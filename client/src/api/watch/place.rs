@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::time::Instant;
 use tonic::Streaming;
 
@@ -84,10 +85,10 @@ impl Place {
                 };
                 attempts.take_in(&endpoint, &answer);
                 match answer {
-                    Answer::Refused(refusal) => match refusal.reason.as_str() {
-                        "COMPACTED" | "TOO_MANY_WATCHES" | "UNIMPLEMENTED" => {
-                            refused = Some(refusal)
-                        }
+                    Answer::Refused(refusal) => match Reason::from_str_name(&refusal.reason) {
+                        Some(
+                            Reason::Compacted | Reason::TooManyWatches | Reason::Unimplemented,
+                        ) => refused = Some(refusal),
                         _ => return Err(refusal.into_error()),
                     },
                     Answer::Elsewhere { .. } => others_may_answer = true,

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
@@ -153,5 +154,5 @@ fn two_clusters(one: (&str, &str), other: (&str, &str)) -> Error {
         ("other_endpoint", other.0),
         ("other_cluster", other.1),
     ];
-    Error::refused("TWO_CLUSTERS", Code::FailedPrecondition, message, &fields)
+    Error::refused(Reason::TwoClusters, Code::FailedPrecondition, message, &fields)
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_proto::v1::Reason;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{sleep, timeout};
 
@@ -295,13 +296,13 @@ pub async fn other_claims(
 /// Whether a new attempt, which looks up the change source again and opens a new lease, may succeed.
 fn may_pass(error: &Error) -> bool {
     let reasons = [
-        "LEASE_LOST",
-        "STALE_FENCE",
-        "UNKNOWN_CHANGE_SOURCE",
-        "UNKNOWN_MASTER",
-        "UNKNOWN_SESSION",
-        "OTHER_CLUSTER",
-        "COMPACTED",
+        Reason::LeaseLost,
+        Reason::StaleFence,
+        Reason::UnknownChangeSource,
+        Reason::UnknownMaster,
+        Reason::UnknownSession,
+        Reason::OtherCluster,
+        Reason::Compacted,
     ];
-    is_passing(error) || error.reason().is_some_and(|reason| reasons.contains(&reason))
+    is_passing(error) || error.known_reason().is_some_and(|reason| reasons.contains(&reason))
 }

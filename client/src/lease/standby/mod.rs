@@ -30,7 +30,6 @@ pub use self::status::StandbyStatus;
 use self::status::{Progress, Step};
 use self::turn::Running;
 pub use self::turn::Turn;
-use crate::api::TurnEnd;
 use crate::base::Error;
 use crate::engine::Client;
 use crate::lease::holder::LeaseHolder;
@@ -265,7 +264,9 @@ impl Standby {
         Some(match supervised.catch_unwind().await {
             Ok(None) => return None,
             Ok(Some(result)) if !turn.is_stopping() => Ended::Unasked(result),
-            Ok(Some(Err(error))) if TurnEnd::has_caused(&error) => Ended::WithoutResult,
+            Ok(Some(Err(error))) if turn.state().turn_end.has_caused(&error) => {
+                Ended::WithoutResult
+            }
             Ok(Some(result)) => Ended::Asked(result),
             Err(payload) => Ended::Panicked(payload),
         })

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_proto::v1::Reason;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -54,7 +55,7 @@ pub(super) async fn outwait(
 
 pub(super) fn in_use(held: &HeldBy, message: String) -> Error {
     let fields = [("lease", &*held.lease.to_string())];
-    Error::refused("LEASE_HELD", Code::FailedPrecondition, message, &fields)
+    Error::refused(Reason::LeaseHeld, Code::FailedPrecondition, message, &fields)
 }
 
 pub(super) fn owns(master: &str, sources: &[String]) -> Error {
@@ -62,7 +63,7 @@ pub(super) fn owns(master: &str, sources: &[String]) -> Error {
         "master {master} owns {} without a lease, and a new lease would end that; release it, or use another name",
         sources.join(", ")
     );
-    Error::refused("LEASE_HELD", Code::FailedPrecondition, message, &[])
+    Error::refused(Reason::LeaseHeld, Code::FailedPrecondition, message, &[])
 }
 
 /// Whether a running process has the lease, and neither owns the change source nor waits for it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::time::Instant;
 
 use super::{ClusterStore, Progress, Session};
@@ -144,7 +145,8 @@ enum Tried {
 
 /// Whether the error is worth a retry: true if the stream broke or was read too slowly.
 pub(super) fn is_worth_another(error: &CallError) -> bool {
-    matches!(error, CallError::Unavailable { .. }) || error.reason() == Some("SLOW_READER")
+    matches!(error, CallError::Unavailable { .. })
+        || error.known_reason() == Some(Reason::SlowReader)
 }
 
 /// Rebuilds whole objects from a load response, which streams each object's record and then its body in pieces.

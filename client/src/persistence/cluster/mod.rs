@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::time::Instant;
 
 use super::error::Error;
@@ -183,7 +184,7 @@ impl ClusterStore {
             };
         }
         if let crate::Error::Refused { reason, fields, .. } = &error
-            && reason == "UNISSUED_ID"
+            && reason == Reason::UnissuedId.as_str_name()
             && let Some(id) = fields.get("object_id").and_then(|id| id.parse().ok())
         {
             return Error::UnissuedId { id, store };

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -70,7 +71,11 @@ pub(super) async fn run(
 }
 
 fn halt(error: Error) -> Halt {
-    if error.reason() == Some("UNKNOWN_UPLOAD") { Halt::Lapsed(error) } else { Halt::Failed(error) }
+    if error.known_reason() == Some(Reason::UnknownUpload) {
+        Halt::Lapsed(error)
+    } else {
+        Halt::Failed(error)
+    }
 }
 
 struct Upload<'a> {

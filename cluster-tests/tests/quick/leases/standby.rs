@@ -234,6 +234,21 @@ async fn shutdown_ends_work_that_follows_values_after_a_second() -> anyhow::Resu
 }
 
 #[tokio::test]
+async fn error_that_only_reads_like_the_end_of_a_wait_is_returned() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let (began, mut has_begun) = mpsc::unbounded_channel();
+    let work = async |turn: Turn| -> anyhow::Result<()> {
+        began.send(())?;
+        turn.wait_stopping(HANG).await;
+        anyhow::bail!("the report is lost, because the master's turn is over")
+    };
+    let run = site.client.standby("source", "a").ttl(LONG_TTL).run(has_begun.recv(), work);
+    let ended = timeout(HANG, run).await?;
+    ensure!(ended.is_err_and(|error| error.to_string().starts_with("the report is lost")));
+    site.cluster.finish().await
+}
+
+#[tokio::test]
 async fn waits_of_other_tasks_end_with_the_turn() -> anyhow::Result<()> {
     let site = Site::start().await?;
     let mut master = Master::at(&site, "a");

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::Fault;
 use holdfast_machine::trust::{self, Credential, Role, SecretHash};
 use holdfast_proto::secrets::sha256;
+use holdfast_proto::v1::Reason;
 use tonic::{Code, Status};
 
 use super::link::{self, Link, Pass, Proof};
@@ -82,7 +83,7 @@ pub(crate) async fn identify(
                 request.extensions_mut().insert(Arc::new(Caller { who, token, link }))
             }
             Err(status) => {
-                node.counters.refused(reason(&status));
+                node.counters.refused(reason(&status).as_str_name());
                 audit::refused(link.remote.ip(), status.message());
                 return refusal(request.headers(), status);
             }
@@ -94,9 +95,13 @@ pub(crate) async fn identify(
 }
 
 /// The metrics label for a refusal by [`admit`].
-fn reason(status: &Status) -> &'static str {
-    let reasons = [(Code::PermissionDenied, "FORBIDDEN"), (Code::Unavailable, "NO_LEADER")];
-    reasons.iter().find(|(code, _)| *code == status.code()).map_or("UNAUTHENTICATED", |it| it.1)
+fn reason(status: &Status) -> Reason {
+    let reasons =
+        [(Code::PermissionDenied, Reason::Forbidden), (Code::Unavailable, Reason::NoLeader)];
+    reasons
+        .iter()
+        .find(|(code, _)| *code == status.code())
+        .map_or(Reason::Unauthenticated, |it| it.1)
 }
 
 /// Whether a path is a health probe. Container runtimes and load balancers probe without a credential, and often
@@ -121,13 +126,13 @@ async fn admit(
         // A new token's log entry may not be applied here yet. Catch up with the leader and look again.
         let message = "this node does not know the token, and has no leader to ask";
         let read = node.read(false, runtime::now() + node.reads.round_max()).await;
-        read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;
+        read.map_err(|_| to_stranger(Code::Unavailable, Reason::NoLeader, message))?;
         found = node.checked(find(node, secret, key))?;
     }
     let who = found.ok_or_else(|| match secret {
         Some(_) => unknown_token(),
         None => advised("the call has no token", "use a credential file", |message| {
-            to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message)
+            to_stranger(Code::Unauthenticated, Reason::Unauthenticated, message)
         }),
     })?;
     if let (Who::Client(Credential { name, role, hash, .. }), Some(secret)) = (&who, &secret) {
@@ -164,13 +169,13 @@ pub(crate) fn secret(headers: &HeaderMap) -> Option<SecretHash> {
 pub(super) fn tls_required() -> Status {
     let message = "this cluster is secured and refuses plain text: a client needs a credential file, and a node \
                    a join line. Clusters formed beyond loopback are secured unless formed with --insecure-network";
-    to_stranger(Code::Unauthenticated, "TLS_REQUIRED", message)
+    to_stranger(Code::Unauthenticated, Reason::TlsRequired, message)
 }
 
 pub(super) fn unknown_token() -> Status {
     let message =
         "the cluster does not know this token: its credential was removed, rotated or renewed";
-    to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message)
+    to_stranger(Code::Unauthenticated, Reason::Unauthenticated, message)
 }
 
 fn refusal(headers: &HeaderMap, status: Status) -> Response {

@@ -6,6 +6,7 @@ use futures::future::{BoxFuture, FutureExt as _};
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Role};
 use holdfast_machine::{Refusal, State, locks};
+use holdfast_proto::v1::Reason;
 use tonic::{Code, Status};
 
 use super::caller::{self, Caller};
@@ -75,7 +76,7 @@ fn check_role(node: &Node, name: &str, needs: Needs, caller: &Caller) -> Result<
 }
 
 fn forbidden(node: &Node, name: &str, why: &str) -> Status {
-    node.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
+    node.rejected(Code::PermissionDenied, Reason::Forbidden, format!("{name} is forbidden: {why}"))
 }
 
 /// Returns whether a caller has the required role, and a description of that role.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_machine::{Hash, State, objects};
 use holdfast_proto::peer;
+use holdfast_proto::v1::AlarmKind;
 use tokio::sync::oneshot;
 
-use crate::monitoring::alarm::COPY_DAMAGED;
 use crate::raft::tracker::links::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
@@ -35,12 +35,12 @@ pub(crate) fn start(node: &Arc<Node>) {
         while damage.changed().await.is_ok() {
             while !damaged(&node).is_empty() {
                 let text = format!("{}; {}", *damage.borrow_and_update(), help(&node));
-                node.alarms.raise(COPY_DAMAGED, text);
+                node.alarms.raise(AlarmKind::CopyDamaged, text);
                 if !mend_all(&node).await {
                     runtime::sleep(RETRY_AFTER).await;
                 }
             }
-            node.alarms.clear(COPY_DAMAGED);
+            node.alarms.clear(AlarmKind::CopyDamaged);
         }
     });
 }

@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state, map_request_with_state, map_response};
 use axum::response::Response;
+use holdfast_proto::v1::Reason;
 use http_body_util::BodyExt as _;
 use tonic::service::Routes;
 use tonic::{Code, Status};
@@ -45,7 +46,7 @@ async fn refuse_clients(
     // Clients act on these codes, which they would also get without this advice.
     match gate.security().is_secured() {
         true => Status::unauthenticated(&*advice).into_http(),
-        false => to_stranger(Code::Unimplemented, "UNIMPLEMENTED", &advice).into_http(),
+        false => to_stranger(Code::Unimplemented, Reason::Unimplemented, &advice).into_http(),
     }
 }
 

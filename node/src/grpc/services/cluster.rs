@@ -98,7 +98,7 @@ fn describe_node(call: &Call) -> Result<v1::StatusResponse> {
         purged_index,
         clock_ms: state.header().clock_ms,
         members: describe_members(node),
-        alarms: node.alarms.lines(),
+        alarms: node.alarms.all().into_iter().map(|alarm| alarm.line).collect(),
         changesources: short(counts.total),
         changesources_owned: short(counts.owned),
         masters_alive: short(alive),

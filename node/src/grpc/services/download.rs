@@ -10,13 +10,13 @@ use std::sync::Arc;
 use holdfast_machine::objects::{self, Filter, Found, Record};
 use holdfast_machine::{Hash, State};
 use holdfast_proto::v1;
+use holdfast_proto::v1::AlarmKind;
 use holdfast_proto::v1::load_piece::Piece;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::feed::{self, Feed};
 use crate::grpc::call::{Call, Result, namespace};
-use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -58,7 +58,7 @@ async fn load(
     let (node, namespace) = (&feed.node, namespace(request.namespace));
     let pack = |header, pieces, is_last| v1::LoadObjectsResponse { header, pieces, is_last };
     let (mut pieces, piece) = (feed.batches(&state, pack), |it| v1::LoadPiece { piece: Some(it) });
-    if !request.only_records && node.alarms.is_raised(alarm::COPY_DAMAGED) {
+    if !request.only_records && node.alarms.text(&[AlarmKind::CopyDamaged]).is_some() {
         check_damaged(node, &state, &namespace, &request.ids).await?;
     }
     for id in request.ids {

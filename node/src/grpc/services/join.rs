@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use holdfast_machine::trust;
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::cluster_client::ClusterClient;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Response, Status};
@@ -61,7 +62,7 @@ pub(super) async fn join(
     let (network, address) = (node.peers.security().network(), member.peer_endpoint.clone());
     if is_new && network == Network::Loopback && (is_exposed || is_elsewhere(&address)) {
         let message = "the cluster has no TLS and no credentials";
-        return Err(node.rejected(Code::FailedPrecondition, "LOOPBACK_ONLY", message));
+        return Err(node.rejected(Code::FailedPrecondition, Reason::LoopbackOnly, message));
     }
     if is_new {
         check_name(&call, secret, &member).await?;
@@ -95,7 +96,7 @@ async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Mem
         Ok(_) => format!("the name {name} leads to another node; check --advertise-client"),
         Err(error) => format!("the leader cannot reach this node as {name}: {error}"),
     };
-    Err(call.node.rejected(Code::Unavailable, "JOINER_UNREACHABLE", message))
+    Err(call.node.rejected(Code::Unavailable, Reason::JoinerUnreachable, message))
 }
 
 /// The key of the joining node.

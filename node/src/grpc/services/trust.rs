@@ -2,6 +2,7 @@
 
 use holdfast_machine::trust::{self, Authority, Command, Credential, Denial, Role, SecretHash};
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::trust_client::TrustClient;
 use tonic::{Code, Response};
 
@@ -182,7 +183,7 @@ async fn read_tokens(call: &Call) -> Result<Tokens> {
 fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credential> {
     tokens.credentials.iter().find(|credential| credential.name == name).ok_or_else(|| {
         let message = "the cluster has no credential of this name";
-        call.node.rejected(Code::NotFound, "UNKNOWN_CREDENTIAL", message)
+        call.node.rejected(Code::NotFound, Reason::UnknownCredential, message)
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_proto::v1::{Link, NodeReport, Security};
 
 use super::Level::{Note, Problem, Warning};
-use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
+use super::{Alarm, Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
 use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 use crate::store::space;
 
@@ -29,7 +29,7 @@ const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
 /// Runs all checks on the cluster, and returns their findings, most severe first.
 pub fn findings(cluster: &Cluster, last_backup: Backup, network: Security) -> Vec<Finding> {
     let mut found: Vec<_> = cluster.nodes.iter().filter_map(|node| member(cluster, node)).collect();
-    found.extend(cluster.alarms.iter().map(|(node, text)| alarm(*node, text)));
+    found.extend(cluster.alarms.iter().map(|(node, raised)| alarm(*node, raised)));
     found.extend(links(cluster));
     found.extend(spare(cluster));
     found.extend(distance(cluster));
@@ -66,9 +66,9 @@ fn member(cluster: &Cluster, node: &Member) -> Option<Finding> {
     Some(finding(Problem, "member", cluster.trouble(node), help))
 }
 
-fn alarm(node: u64, text: &str) -> Finding {
+fn alarm(node: u64, Alarm { kind, line }: &Alarm) -> Finding {
     let name = node_name(node);
-    finding(Problem, "alarm", format!("alarm {name}: {text}"), remedies::alarm(&name, text))
+    finding(Problem, "alarm", format!("alarm {name}: {line}"), remedies::alarm(&name, *kind))
 }
 
 /// Reports failing connections between nodes, except those to or from a node that does not answer at all.

@@ -10,10 +10,13 @@ mod verdict;
 use std::time::Duration;
 
 use holdfast_proto::succeeds;
-use holdfast_proto::v1::{ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict};
+use holdfast_proto::v1::{
+    AlarmKind, ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict,
+};
 
-use super::alarm;
-use super::words::node_name;
+pub use super::alarm::Alarm;
+pub use super::sentences::add_kinds;
+use super::words::{detail, node_name};
 use crate::store::boot_count::Fork;
 pub use checks::findings;
 pub use verdict::Outage;
@@ -32,7 +35,7 @@ pub struct Cluster {
     /// The members, sorted by id.
     pub nodes: Vec<Member>,
     /// The alarms, each with the id of its node.
-    pub alarms: Vec<(u64, String)>,
+    pub alarms: Vec<(u64, Alarm)>,
     /// Number of failing links between two nodes, counted only if the leader can still reach those nodes.
     pub broken_links: usize,
 }
@@ -130,7 +133,7 @@ impl Cluster {
             report: it.report.clone(),
         };
         let reports = health.members.iter().flat_map(|member| &member.report);
-        let alarms = reports.flat_map(|it| it.alarms.iter().map(|text| (it.node_id, text.clone())));
+        let alarms = reports.flat_map(|it| Alarm::of(it).map(|alarm| (it.node_id, alarm)));
         let can_write = matches!(health.verdict(), Verdict::Healthy | Verdict::Degraded);
         Cluster {
             verdict: health.verdict(),
@@ -169,15 +172,14 @@ impl Member {
         self.report.as_ref()?.sync_us.map(Duration::from_micros)
     }
 
-    /// The text of an alarm, if the node has raised it.
-    fn alarm(&self, name: &str) -> Option<&str> {
-        let mut alarms = self.report.iter().flat_map(|report| &report.alarms);
-        alarms.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    /// The text of an alarm of one of these kinds, if the node has raised one.
+    fn alarm(&self, kinds: &[AlarmKind]) -> Option<String> {
+        let found = Alarm::of(self.report.as_ref()?).find(|alarm| kinds.contains(&alarm.kind))?;
+        Some(detail(&found.line).to_owned())
     }
 
-    /// Whether the node has too little disk space. The alarm alone may also mean that the node cannot tell.
     fn has_low_disk(&self) -> bool {
-        self.alarm(alarm::DISK_LOW).is_some_and(|text| !text.starts_with(alarm::DISK_UNREAD))
+        self.alarm(&[AlarmKind::DiskLow]).is_some()
     }
 }
 

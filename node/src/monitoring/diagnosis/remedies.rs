@@ -1,7 +1,9 @@
 //! The remedy for each finding.
 
+use holdfast_proto::v1::AlarmKind;
+
 use super::Member;
-use crate::monitoring::alarm::{DISK_SLOW, DISK_UNREAD};
+use crate::monitoring::alarm;
 
 pub(super) const BACKUP: &str = "run holdfast backup FILE, and have a timer do it daily";
 pub(super) const SETTINGS: &str = "give all nodes the same value, or the cluster behaves differently \
@@ -24,8 +26,8 @@ pub(super) fn link(to: &Member) -> String {
         return free_space(&to.name);
     }
     // A node whose log hangs holds back its answers.
-    if to.alarm(DISK_SLOW).is_some() {
-        return alarm(&to.name, DISK_SLOW);
+    if to.alarm(alarm::SLOW_DISK).is_some() {
+        return alarm(&to.name, AlarmKind::DiskSlow);
     }
     format!(
         "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
@@ -52,20 +54,24 @@ fn free_space(node: &str) -> String {
     format!("free disk space on {node}; see holdfast help disk-full")
 }
 
-/// The remedy for an alarm. `text` begins with the alarm's name.
-pub(super) fn alarm(node: &str, text: &str) -> String {
-    match text.split(':').next().unwrap_or_default() {
-        "disk-low" if text.contains(DISK_UNREAD) => format!("check the disk of {node}"),
-        "disk-low" => free_space(node),
-        "disk-slow" => format!("check the disk of {node}, and {SLOW_DISK}"),
-        "quota-near" | "quota-full" => {
+/// The remedy for an alarm.
+pub(super) fn alarm(node: &str, kind: AlarmKind) -> String {
+    match kind {
+        AlarmKind::DiskUnreadable => format!("check the disk of {node}"),
+        AlarmKind::DiskLow => free_space(node),
+        AlarmKind::DiskSlow | AlarmKind::DiskSilent => {
+            format!("check the disk of {node}, and {SLOW_DISK}")
+        }
+        AlarmKind::QuotaNear | AlarmKind::QuotaFull => {
             "delete data, or raise --quota-bytes; see holdfast help quota-full".to_owned()
         }
-        "copy-damaged" => format!(
+        AlarmKind::CopyDamaged => format!(
             "check the disk of {node}, and bring back the members that are away; if they are all \
              there, see holdfast help degraded"
         ),
-        "diverged" => "keep the data directories of all nodes, and report this as a bug".to_owned(),
-        _ => format!("read the log of {node}; see holdfast help degraded"),
+        AlarmKind::Diverged => {
+            "keep the data directories of all nodes, and report this as a bug".to_owned()
+        }
+        AlarmKind::Unspecified => format!("read the log of {node}; see holdfast help degraded"),
     }
 }

@@ -160,6 +160,11 @@ impl MasterReport {
         self.current().map(|status| status.held.as_slice()).unwrap_or_default()
     }
 
+    /// The kind of each sentence of [`MasterReport::held`]; `None` if the master does not say.
+    pub fn held_kinds(&self) -> Option<&[String]> {
+        self.current()?.held_kinds.as_deref()
+    }
+
     fn current(&self) -> Option<&Status> {
         self.lease.and(self.status.as_ref())
     }

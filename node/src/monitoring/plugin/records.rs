@@ -75,6 +75,8 @@ pub(crate) struct Status {
     pub(super) drain: Option<Drain>,
     /// Sentences about the build requests that wait for another master.
     pub(super) held: Vec<String>,
+    /// The kind of each of those sentences; `None` if the master does not say.
+    pub(super) held_kinds: Option<Vec<String>>,
     /// A sentence for each kind of work that stands still: schedulers, the distributor, reporters.
     pub(super) stalled: Vec<String>,
 }
@@ -198,6 +200,7 @@ impl Status {
             only_forces: record["is_scheduling"] == false,
             drain: Drain::parse(&record["drain"]),
             held: sentences(&record["held"]),
+            held_kinds: record.get("held_kinds").map(sentences),
             stalled: sentences(&record["stalled"]),
         }
     }

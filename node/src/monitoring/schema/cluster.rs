@@ -4,7 +4,7 @@ use holdfast_proto::v1::{Security, Verdict};
 use serde_json::{Value, json};
 
 use super::{STATUS, number};
-use crate::monitoring::diagnosis::{self, Cluster, State, round_trip};
+use crate::monitoring::diagnosis::{self, Alarm, Cluster, State, round_trip};
 use crate::monitoring::words::{fine_millis, millis, node_name, role};
 
 /// The status of a cluster.
@@ -79,7 +79,7 @@ impl Status<'_> {
             Verdict::Unspecified => None,
         };
         let alarm =
-            |(node, text): &(u64, String)| json!({ "node": node_name(*node), "text": text });
+            |(node, alarm): &(u64, Alarm)| json!({ "node": node_name(*node), "text": alarm.line });
         let sound = cluster.voters().filter(|voter| voter.state == State::Sound).count();
         json!({
             "schema": STATUS,

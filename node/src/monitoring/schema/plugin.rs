@@ -29,6 +29,7 @@ pub(super) fn add_to_master(object: &mut Value, report: &MasterReport) {
         })
     });
     object["held"] = json!(report.held());
+    object["held_kinds"] = json!(report.held_kinds());
     object["last_takeover"] = report.takeover().map_or(Value::Null, |takeover| {
         json!({
             "from": takeover.from,

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use holdfast_machine::grouped;
 use holdfast_proto::peer;
+use holdfast_proto::v1::AlarmKind;
 
 use super::disk_stall::{ask_voters, keeps_up};
 use super::members;
-use crate::monitoring::alarm;
+use crate::monitoring::alarm::DISK_UNREAD;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::request::quota::{NoRoom, QuotaLevel, Space};
@@ -134,21 +135,23 @@ impl Node {
 
 async fn look_at_disks(node: &Arc<Node>) {
     let finished = node.quota.finished();
-    let unread =
-        |alarm, error| node.alarms.raise(alarm, format!("{}: {error}", alarm::DISK_UNREAD));
+    let unread = |kind, error| node.alarms.raise(kind, format!("{DISK_UNREAD}: {error}"));
     let own = match node.look_at_disk().await {
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            return unread(alarm::DISK_SLOW, error);
+            return unread(AlarmKind::DiskSilent, error);
         }
         answered => answered,
     };
-    node.alarms.clear_if(alarm::DISK_SLOW, |text| text.starts_with(alarm::DISK_UNREAD));
+    node.alarms.clear(AlarmKind::DiskSilent);
     let own = match own {
         Ok(own) => own,
-        Err(error) => return unread(alarm::DISK_LOW, error),
+        Err(error) => {
+            unread(AlarmKind::DiskUnreadable, error);
+            return node.alarms.clear(AlarmKind::DiskLow);
+        }
     };
     if let Some(shortage) = node.store.room().shortage() {
-        node.alarms.raise(alarm::DISK_LOW, shortage.to_string());
+        node.alarms.raise(AlarmKind::DiskLow, shortage.to_string());
     } else if own.is_low {
         let text = match own.no_room() {
             NoRoom::Inodes { actual, allowed, .. } => {
@@ -160,10 +163,11 @@ async fn look_at_disks(node: &Arc<Node>) {
                 format!("{free} bytes are free on the disk; the floor is {floor}")
             }
         };
-        node.alarms.raise(alarm::DISK_LOW, text);
+        node.alarms.raise(AlarmKind::DiskLow, text);
     } else {
-        node.alarms.clear(alarm::DISK_LOW);
+        node.alarms.clear(AlarmKind::DiskLow);
     }
+    node.alarms.clear(AlarmKind::DiskUnreadable);
     waste::look(node, &own);
     if !node.is_leader() {
         return node.quota.note_voters(None, finished);
@@ -223,20 +227,22 @@ fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, 
             let (used, quota) = (grouped(used), grouped(quota));
             let text = format!("the state uses {used} of {quota} bytes ({percent} %)");
             if level.is_full {
-                node.alarms
-                    .raise(alarm::QUOTA_FULL, format!("{text}; writes that add data are refused"));
+                node.alarms.raise(
+                    AlarmKind::QuotaFull,
+                    format!("{text}; writes that add data are refused"),
+                );
             } else if level.is_near {
-                node.alarms.raise(alarm::QUOTA_NEAR, text);
+                node.alarms.raise(AlarmKind::QuotaNear, text);
             }
             level
         }
         Leader::None | Leader::Other(_) => QuotaLevel::default(),
     };
     if !level.is_full {
-        node.alarms.clear(alarm::QUOTA_FULL);
+        node.alarms.clear(AlarmKind::QuotaFull);
     }
     if level.is_full || !level.is_near {
-        node.alarms.clear(alarm::QUOTA_NEAR);
+        node.alarms.clear(AlarmKind::QuotaNear);
     }
     (level, refused_now)
 }

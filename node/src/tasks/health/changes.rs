@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
+use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, NotReadyKind, Verdict};
 
-use crate::monitoring::unready::Unready;
+use crate::monitoring::words::detail;
 use crate::runtime::{self, Instant};
 
 /// How long a health change must last before it is logged. Long enough that a normal election logs nothing.
@@ -86,11 +86,10 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     let quorum = (health.verdict() == Verdict::NoQuorum).then(|| {
         let voters = || health.members.iter().filter(|member| member.voter);
         let answering = voters().filter(|member| !is_silent(member)).count();
-        let overdue = voters().find_map(|member| match Unready::parse(&member.problem)? {
-            Unready::Overdue(waited) => Some(waited),
-            Unready::Moved(_) => None,
-        });
-        let why = overdue.unwrap_or("no leader has a majority");
+        let reports = voters().filter(|member| !is_silent(member)).flat_map(|it| &it.report);
+        let mut current = reports.filter(|it| health.leader_id == 0 || it.term >= health.term);
+        let overdue = current.find(|it| it.not_ready_kind() == NotReadyKind::Overdue);
+        let why = overdue.map_or("no leader has a majority", |it| detail(&it.not_ready));
         let cause = format!("{answering} of {} voters answer, and {why}", voters().count());
         (Trouble::NoQuorum, cause)
     });

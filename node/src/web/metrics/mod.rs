@@ -318,11 +318,11 @@ impl Now {
             "Writes refused by this node as leader for lack of quota or disk space",
             refused.map(|(reason, count)| ([("reason", reason.to_owned())], count)),
         )?;
-        let raised = |name: &str| u64::from(node.alarms.is_raised(name));
+        let raised = |kinds| u64::from(node.alarms.text(kinds).is_some());
         page.gauge_by(
             "alarm",
             "Whether an alarm is raised on this node",
-            alarm::ALL.map(|name| ([("name", name.to_owned())], raised(name))),
+            alarm::NAMES.map(|(name, kinds)| ([("name", name.to_owned())], raised(kinds))),
         )
     }
 

@@ -10,7 +10,7 @@ use holdfast_machine::{
 };
 use holdfast_proto::peer::{Event, FailOver, event::What};
 use holdfast_proto::v1::{
-    ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Security, Verdict,
+    AlarmKind, ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Security, Verdict,
 };
 use serde_json::{Value, json};
 
@@ -256,12 +256,9 @@ fn a_full_cluster_shows_its_refusals_its_sizes_and_what_it_withholds() {
         holdfast_machine::Succession { floor: 1000, random: 0, wall_ms: NOW_MS, members: &[] };
     site.state = site.state.into_successor(succession).unwrap();
     site.facts.health.verdict = Verdict::Degraded.into();
-    site.facts.health.members[1]
-        .report
-        .as_mut()
-        .unwrap()
-        .alarms
-        .push("quota-full: text".to_owned());
+    let report = site.facts.health.members[1].report.as_mut().unwrap();
+    report.alarms.push("any sentence".to_owned());
+    report.push_alarm_kinds(AlarmKind::QuotaFull);
     let texts = [
         "Writes that add data are refused: the quota is full. One more node can fail.",
         "note lock deploy is withheld in namespace default for up to ",
@@ -281,6 +278,7 @@ fn trouble_has_the_words_and_remedies_of_doctor() {
     site.facts.backup_unix_ms = 0;
     let report = site.facts.health.members[1].report.as_mut().unwrap();
     report.alarms.push("disk-low: 1 byte".to_owned());
+    report.push_alarm_kinds(AlarmKind::DiskLow);
     let texts = [
         "Degraded",
         "No spare: one failure can stop writes. n3 unreachable 45 s, 1 alarm.",

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use futures::StreamExt as _;
 use holdfast_machine::limits::VALUE_BYTES_MAX;
 use holdfast_machine::{Bytes, grouped};
+use holdfast_proto::v1::Reason;
 use serde::de::IgnoredAny;
 
 use super::error::{Error, Result};
@@ -90,7 +91,7 @@ fn check_whole(headers: &HeaderMap) -> Result<()> {
     let help = "send the whole value, without compression";
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| coding != "identity") {
         let (status, cause) = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body is encoded");
-        return Err(Error::malformed(status, "BAD_REQUEST", cause.to_owned(), help));
+        return Err(Error::malformed(status, Reason::BadRequest, cause.to_owned(), help));
     }
     // Refuse a partial body, which would otherwise be stored as the whole value (RFC 9110, section 14.5).
     if headers.contains_key(CONTENT_RANGE) {
@@ -111,13 +112,13 @@ pub(super) fn not_json(bytes: &[u8]) -> Option<String> {
 fn too_large() -> Error {
     let cause = format!("the body is larger than {} bytes (the limit)", grouped(VALUE_BYTES_MAX));
     let help = "a stored object may be larger: holdfast object save FILE";
-    Error::malformed(StatusCode::PAYLOAD_TOO_LARGE, "VALUE_TOO_LARGE", cause, help)
+    Error::malformed(StatusCode::PAYLOAD_TOO_LARGE, Reason::ValueTooLarge, cause, help)
 }
 
 fn too_slow() -> Error {
     let cause = format!("the body did not arrive within {} s", READ_MAX.as_secs());
     let help = "compute the value first, and then send it";
-    Error::malformed(StatusCode::REQUEST_TIMEOUT, "SLOW_BODY", cause, help)
+    Error::malformed(StatusCode::REQUEST_TIMEOUT, Reason::SlowBody, cause, help)
 }
 
 #[cfg(test)]
@@ -134,7 +135,7 @@ mod tests {
         let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain, None);
         let read =
             Incoming::new(body, link, runtime::now() + time).read(&HeaderMap::new(), &budget).await;
-        read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_owned())
+        read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_string())
     }
 
     // guarantee: http-matches-openapi, bounded-resources

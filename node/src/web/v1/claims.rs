@@ -22,6 +22,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use holdfast_machine::limits::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use holdfast_machine::masters::Master;
+use holdfast_proto::v1::Reason;
 use serde_json::json;
 
 use super::call::Call;
@@ -84,7 +85,7 @@ pub(super) async fn release(call: Call) -> Result<Response> {
         None => None,
         Some(lease) => match turn.close(lease).await {
             Ok(revision) => Some(revision),
-            Err(error) if error.reason() == "LEASE_LOST" => None,
+            Err(error) if error.reason() == Reason::LeaseLost => None,
             Err(error) => return Err(reworded(error)),
         },
     };
@@ -130,7 +131,7 @@ async fn claim(turn: &Turn<'_>, lease: Lease, end: End) -> Result<Response> {
         match (standing.place, ahead(end)) {
             (Place::Owner { fence, .. }, _) => match turn.answer_moves(lease.id, fence).await {
                 // A move has taken the claim away before it was confirmed.
-                Err(error) if error.reason() == "STALE_FENCE" => {}
+                Err(error) if error.reason() == Reason::StaleFence => {}
                 within_ms => {
                     return Ok(grant(turn, standing.revision, fence.token, lease, within_ms?));
                 }
@@ -165,7 +166,7 @@ async fn wait_for(
     end: Instant,
 ) -> Result<()> {
     match subject.changes(turn.call, &mut revision, end).await {
-        Err(error) if error.reason() != "COMPACTED" => Err(error),
+        Err(error) if error.reason() != Reason::Compacted => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -197,7 +198,7 @@ fn claimed(turn: &Turn<'_>, standing: &Standing) -> Error {
         true => "repeat the request to keep the place in the queue, or leave with DELETE",
         false => "to queue, add wait=2s and repeat the request; end the turn with DELETE",
     };
-    Error::new(StatusCode::CONFLICT, ("claimed", "ALREADY_CLAIMED"), cause, help)
+    Error::new(StatusCode::CONFLICT, ("claimed", Reason::AlreadyClaimed), cause, help)
         .field("owner", owner.into())
         .field("queued", is_queued.into())
 }
@@ -209,12 +210,12 @@ fn lease_held(master: &Master) -> Error {
     };
     let help = "after a crash, repeat the request until the old lease has ended; \
                 otherwise use another master name for each process and change source";
-    Error::new(StatusCode::CONFLICT, ("lease-held", "LEASE_HELD"), cause, help)
+    Error::new(StatusCode::CONFLICT, ("lease-held", Reason::LeaseHeld), cause, help)
 }
 
 fn lost(cause: String) -> Error {
     let help = "stop the work, end the turn with DELETE, and begin a new one";
-    Error::new(StatusCode::CONFLICT, ("lease-lost", "CLAIM_LOST"), cause, help)
+    Error::new(StatusCode::CONFLICT, ("lease-lost", Reason::ClaimLost), cause, help)
 }
 
 /// Withdraws an error's "nothing was applied", because its request has opened or renewed a lease.
@@ -224,11 +225,13 @@ fn leaving_a_lease(error: Error) -> Error {
 
 /// Gives all ends of a claim the same error, and replaces the advice that is meant for locks and values.
 fn reworded(error: Error) -> Error {
-    match error.reason() {
-        "CLAIM_LOST" | "LEASE_LOST" | "STALE_FENCE" | "UNKNOWN_CHANGE_SOURCE" => {
-            lost(error.cause().to_owned())
-        }
-        "OUTCOME_UNKNOWN" => error.field("help", "repeat the request, at any node".into()),
-        _ => error,
+    let ends =
+        [Reason::ClaimLost, Reason::LeaseLost, Reason::StaleFence, Reason::UnknownChangeSource];
+    if ends.contains(&error.reason()) {
+        lost(error.cause().to_owned())
+    } else if error.reason() == Reason::OutcomeUnknown {
+        error.field("help", "repeat the request, at any node".into())
+    } else {
+        error
     }
 }

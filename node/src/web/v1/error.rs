@@ -6,6 +6,7 @@
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holdfast_proto::v1::Reason;
 use serde_json::Value;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -29,28 +30,29 @@ pub(crate) struct Error(Box<Parts>);
 struct Parts {
     status: StatusCode,
     headers: HeaderMap,
+    reason: Reason,
     body: Value,
     /// The error's label in the refusal metrics. `None` if the error is a normal answer or was already counted.
-    label: Option<&'static str>,
+    label: Option<Reason>,
 }
 
 impl Error {
     /// Creates an error which tells the client that its request changed nothing.
     pub(super) fn new(
         status: StatusCode,
-        (code, reason): (&str, &str),
+        (code, reason): (&str, Reason),
         cause: String,
         help: &str,
     ) -> Error {
         let mut body = schema::error(code, Some(&cause), Some(help));
-        (body["reason"], body["applied"]) = (reason.into(), "no".into());
-        Error(Box::new(Parts { status, headers: HeaderMap::new(), body, label: None }))
+        (body["reason"], body["applied"]) = (reason.as_str_name().into(), "no".into());
+        Error(Box::new(Parts { status, headers: HeaderMap::new(), reason, body, label: None }))
     }
 
     /// An error for a request that is invalid regardless of the state.
     pub(super) fn malformed(
         status: StatusCode,
-        reason: &'static str,
+        reason: Reason,
         cause: String,
         help: impl AsRef<str>,
     ) -> Error {
@@ -58,35 +60,36 @@ impl Error {
     }
 
     pub(super) fn bad_request(cause: String, help: impl AsRef<str>) -> Error {
-        Error::malformed(StatusCode::BAD_REQUEST, "BAD_REQUEST", cause, help)
+        Error::malformed(StatusCode::BAD_REQUEST, Reason::BadRequest, cause, help)
     }
 
     pub(super) fn absent(cause: String, help: &str) -> Error {
-        Error::new(StatusCode::NOT_FOUND, ("absent", "ABSENT"), cause, help)
+        Error::new(StatusCode::NOT_FOUND, ("absent", Reason::Absent), cause, help)
     }
 
-    pub(super) fn not_ready(reason: &str, cause: String) -> Error {
+    pub(super) fn not_ready(reason: Reason, cause: String) -> Error {
         Error::unavailable(("not-ready", reason), cause, TRY_ELSEWHERE)
     }
 
     pub(super) fn overloaded(cause: String) -> Error {
-        Error::unavailable(("overloaded", "OVERLOADED"), cause, TRY_ELSEWHERE).counted("OVERLOADED")
+        Error::unavailable(("overloaded", Reason::Overloaded), cause, TRY_ELSEWHERE)
+            .counted(Reason::Overloaded)
     }
 
-    pub(super) fn unavailable(names: (&str, &str), cause: String, help: &str) -> Error {
+    pub(super) fn unavailable(names: (&str, Reason), cause: String, help: &str) -> Error {
         Error::new(StatusCode::SERVICE_UNAVAILABLE, names, cause, help).header(RETRY_AFTER, "1")
     }
 
     /// An error for a situation that should be impossible.
     pub(super) fn bug(cause: String) -> Error {
         let help = "please report this with the request and the node's log";
-        Error::new(StatusCode::INTERNAL_SERVER_ERROR, ("bug", "BUG"), cause, help)
+        Error::new(StatusCode::INTERNAL_SERVER_ERROR, ("bug", Reason::Bug), cause, help)
             .field("applied", "unknown".into())
     }
 
     pub(super) fn outcome_unknown(cause: String) -> Error {
-        let (status, code, help) = translate("OUTCOME_UNKNOWN", Code::Unknown);
-        Error::new(status, (code, "OUTCOME_UNKNOWN"), cause, help)
+        let (status, code, help) = translate(Reason::OutcomeUnknown, Code::Unknown);
+        Error::new(status, (code, Reason::OutcomeUnknown), cause, help)
             .field("applied", "unknown".into())
     }
 
@@ -110,19 +113,19 @@ impl Error {
     }
 
     /// Counts this error as a refusal in the metrics.
-    pub(super) fn counted(mut self, label: &'static str) -> Error {
+    pub(super) fn counted(mut self, label: Reason) -> Error {
         self.0.label = Some(label);
         self
     }
 
     pub(super) fn count(&self, counters: &Counters) {
         if let Some(label) = self.0.label {
-            counters.refused(label);
+            counters.refused(label.as_str_name());
         }
     }
 
-    pub(super) fn reason(&self) -> &str {
-        self.0.body["reason"].as_str().unwrap_or_default()
+    pub(super) fn reason(&self) -> Reason {
+        self.0.reason
     }
 
     pub(super) fn cause(&self) -> &str {
@@ -142,8 +145,8 @@ impl IntoResponse for Error {
 
 impl From<Refused> for Error {
     fn from(refused: Refused) -> Error {
-        let (reason, Refused { code, cause, help }) = (refused.reason(), refused);
-        Error::new(Refused::STATUS, (code, &reason), cause, &help)
+        let Refused { code, reason, cause, help } = refused;
+        Error::new(Refused::STATUS, (code, reason), cause, &help)
     }
 }
 
@@ -156,11 +159,13 @@ impl From<Status> for Error {
                 false => Error::bug(message.to_owned()),
             };
         };
-        let reason = info.reason.as_str();
+        let Some(reason) = Reason::from_str_name(&info.reason) else {
+            return Error::bug(format!("{} is not a known reason: {message}", info.reason));
+        };
         let (status, code, help) = translate(reason, status.code());
-        let cause = match reason {
-            "TLS_REQUIRED" => "this cluster is secured, and refuses plain text",
-            _ => message,
+        let cause = match reason == Reason::TlsRequired {
+            true => "this cluster is secured, and refuses plain text",
+            false => message,
         };
         let applied = info.metadata.get("applied").map_or("unknown", String::as_str);
         let error = match status {
@@ -176,14 +181,14 @@ impl From<Status> for Error {
 }
 
 /// The HTTP status, code and help for a gRPC reason.
-fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static str) {
+fn translate(reason: Reason, code: Code) -> (StatusCode, &'static str, &'static str) {
     let (status, code, help) = match (reason, code) {
-        ("TLS_REQUIRED", _) => (
+        (Reason::TlsRequired, _) => (
             401,
             "unauthenticated",
             "use https and a token; holdfast clients add NAME --format curl writes a configuration",
         ),
-        ("UNAUTHENTICATED" | "CREDENTIAL_REMOVED", _) => (
+        (Reason::Unauthenticated | Reason::CredentialRemoved, _) => (
             401,
             "unauthenticated",
             "send Authorization: Bearer TOKEN; holdfast clients add NAME --format curl writes a configuration",
@@ -193,33 +198,37 @@ fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static st
             "forbidden",
             "check the namespace, and use a credential with the right role; holdfast clients list shows them",
         ),
-        ("OUTCOME_UNKNOWN", _) => (
+        (Reason::OutcomeUnknown, _) => (
             504,
             "outcome-unknown",
             "repeat the request with the same Idempotency-Key; without a key, read first to see whether it was applied",
         ),
-        ("NO_LEADER", _) => (503, "no-quorum", "try another node; /v1/status says what is wrong"),
-        ("OVERLOADED", _) => (503, "overloaded", TRY_ELSEWHERE),
-        ("UPGRADE_PENDING", _) => {
+        (Reason::NoLeader, _) => {
+            (503, "no-quorum", "try another node; /v1/status says what is wrong")
+        }
+        (Reason::Overloaded, _) => (503, "overloaded", TRY_ELSEWHERE),
+        (Reason::UpgradePending, _) => {
             (503, "not-ready", "upgrade all nodes; an older one cannot apply this write")
         }
         (_, Code::Unavailable) => (503, "not-ready", TRY_ELSEWHERE),
-        ("QUOTA_FULL", _) => (507, "quota-full", "delete data; see holdfast help quota-full"),
-        ("DISK_FULL", _) => (507, "disk-full", "free disk space; see holdfast help disk-full"),
-        ("BEING_REMOVED", _) => (409, "refused", "wait until /v1/namespaces no longer lists it"),
-        ("KEY_REUSED", _) => (422, "key-reused", "use a new Idempotency-Key for each request"),
-        ("TOO_MANY_KEYS", _) => (
+        (Reason::QuotaFull, _) => (507, "quota-full", "delete data; see holdfast help quota-full"),
+        (Reason::DiskFull, _) => (507, "disk-full", "free disk space; see holdfast help disk-full"),
+        (Reason::BeingRemoved, _) => {
+            (409, "refused", "wait until /v1/namespaces no longer lists it")
+        }
+        (Reason::KeyReused, _) => (422, "key-reused", "use a new Idempotency-Key for each request"),
+        (Reason::TooManyKeys, _) => (
             429,
             "limit-reached",
             "wait for keys to expire after an hour, or send the request without an Idempotency-Key",
         ),
-        ("LOCK_LOST", _) => (409, "stale-fence", "stop the work, and take the lock again"),
-        ("LEASE_LOST", _) => (
+        (Reason::LockLost, _) => (409, "stale-fence", "stop the work, and take the lock again"),
+        (Reason::LeaseLost, _) => (
             409,
             "lease-lost",
             "stop the work, and take the lock again; if you send an Idempotency-Key, use a new one",
         ),
-        ("ANSWER_TOO_LARGE", _) => (400, "bad-request", "ask for fewer items with limit"),
+        (Reason::AnswerTooLarge, _) => (400, "bad-request", "ask for fewer items with limit"),
         (_, Code::ResourceExhausted) => (429, "limit-reached", "try again later"),
         (_, Code::InvalidArgument) => (400, "bad-request", CHECK_REQUEST),
         _ => (409, "refused", "follow the cause, or try again later"),
@@ -264,7 +273,7 @@ mod tests {
             );
         }
         assert_eq!(translated(Code::Unknown, "OUTCOME_UNKNOWN", "unknown").1["cause"], "what");
-        let Error(late) = Error::not_ready("STOPPING", String::new()).after_a_write();
+        let Error(late) = Error::not_ready(Reason::Stopping, String::new()).after_a_write();
         assert_eq!((late.status.as_u16(), &late.body["applied"]), (504, &json!("unknown")));
         let Error(bug) = Status::internal("damaged").into();
         assert_eq!((bug.status.as_u16(), &bug.body["applied"]), (500, &json!("unknown")));

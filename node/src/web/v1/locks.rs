@@ -16,6 +16,7 @@ use holdfast_machine::keyed::{self, LockOutcome, LockWrite, Outcome, Write};
 use holdfast_machine::limits::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use holdfast_machine::locks::{self, Held, Party, Requester, Slots, Want};
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use serde_json::{Value, json};
 
 use super::answer::{self, Page};
@@ -116,8 +117,8 @@ pub(super) async fn release(call: Call) -> Result<Response> {
     let request = v1::ReleaseLockRequest { context: None, namespace, name, token };
     call.pass(call.rule("ReleaseLock", &request).as_ref()).await?;
     let written = call.write(target.write(LockWrite::Release { token })).await;
-    let written =
-        written.map_err(|it| if it.reason() == "LOCK_LOST" { target.lost(token) } else { it })?;
+    let written = written
+        .map_err(|it| if it.reason() == Reason::LockLost { target.lost(token) } else { it })?;
     Ok(written.respond(target.answer((of_lock(written.outcome)?, written.revision))))
 }
 
@@ -175,7 +176,7 @@ impl Target {
             let grant = Subject::Grant(&self.name, lease);
             // A failed watch is harmless, because the write below also returns the lease's state.
             let ended = grant.changes(call, &mut revision, renewal.min(end)).await.err();
-            let stop = ended.filter(|error| error.reason() == "STOPPING");
+            let stop = ended.filter(|error| error.reason() == Reason::Stopping);
             let write = match stop.is_some() || runtime::now() >= end {
                 true => LockWrite::GiveUp { lease },
                 false => LockWrite::Renew { lease, ttl_ms: None },
@@ -204,7 +205,7 @@ impl Target {
                 Ok(answer::object(schema::LOCK_RELEASE, revision, members))
             }
             LockOutcome::Taken | LockOutcome::Waiting { .. } => {
-                let (node, names) = (&self.api.node, ("lock-taken", "LOCK_TAKEN"));
+                let (node, names) = (&self.api.node, ("lock-taken", Reason::LockTaken));
                 match node.checked(locks::withheld_ms(
                     &node.applied.state(),
                     &self.namespace,
@@ -223,7 +224,7 @@ impl Target {
                 }
             }
             LockOutcome::Foreign => conflict(
-                ("not-owner", "FOREIGN_LEASE"),
+                ("not-owner", Reason::ForeignLease),
                 format!("lock {name} was not taken over HTTP"),
                 "the program that took it renews it",
             ),
@@ -233,7 +234,7 @@ impl Target {
     fn lost(&self, fence: u64) -> Error {
         let cause = format!("fence {fence} does not hold lock {}", self.name);
         let help = "stop the work: the lock has expired or was released";
-        Error::new(StatusCode::CONFLICT, ("lease-lost", "LOCK_LOST"), cause, help)
+        Error::new(StatusCode::CONFLICT, ("lease-lost", Reason::LockLost), cause, help)
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use holdfast_machine::sessions::{Command, Reply};
 use holdfast_machine::{Origin, grouped};
+use holdfast_proto::v1::Reason;
 
 use super::error::{Error, Result};
 use crate::grpc;
@@ -79,7 +80,7 @@ impl Sessions {
                 Ok((C::Reply::unwrap_from(reply)?, revision))
             }
             // The credential was just removed, or this machine was suspended. An earlier attempt may have been applied.
-            Err(error) if error.reason() == "SESSION_EXPIRED" => {
+            Err(error) if error.reason() == Reason::SessionExpired => {
                 borrowed.session = None;
                 locked(&self.0).idle.retain(|idle| idle.owner != owner);
                 Err(Error::outcome_unknown("the node's session has ended".to_owned()))
@@ -165,7 +166,7 @@ mod tests {
         let all: Vec<_> =
             (0..1024).map(|new| borrow(&sessions, 1, new, now)).collect::<Result<_>>()?;
         let refused = borrow(&sessions, 2, 2000, now).err();
-        assert_eq!(refused.as_ref().map(Error::reason), Some("OVERLOADED"));
+        assert_eq!(refused.as_ref().map(Error::reason), Some(Reason::Overloaded));
         drop(all);
         // The idle sessions of one credential do not keep another one out.
         assert_eq!(id(&borrow(&sessions, 2, 2000, now)?), Some(2000));

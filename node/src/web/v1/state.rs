@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::keyed::{self, Conditions, Outcome, ValueOutcome, Write};
 use holdfast_machine::{Fault, State, values};
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use serde_json::{Value, json};
 
 use super::answer::{self, Page, REVISION};
@@ -45,8 +46,8 @@ pub(super) async fn put(call: Call) -> Result<Response> {
     {
         let help = "a JSON string has quotes, as in -d '\"hello\"'; raw=true stores any bytes";
         let cause = format!("the value is not JSON: {why}");
-        let error = Error::new(StatusCode::BAD_REQUEST, ("not-json", "NOT_JSON"), cause, help);
-        return Err(error.counted("BAD_REQUEST"));
+        let error = Error::new(StatusCode::BAD_REQUEST, ("not-json", Reason::NotJson), cause, help);
+        return Err(error.counted(Reason::BadRequest));
     }
     write(&call, false).await
 }
@@ -203,15 +204,19 @@ fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
     };
     let Some(present) = mod_revision else {
         let help = "create it with If-None-Match: *";
-        let error = refuse("ABSENT", "the key has no value".to_owned(), help);
+        let error = refuse(Reason::Absent, "the key has no value".to_owned(), help);
         return error.field("mod_revision", Value::Null);
     };
     let error = if conditions.is_one_of(mod_revision) {
         let help = "use that value, or replace it with If-Match and its ETag";
-        refuse("EXISTS", format!("the key has a value, from revision {present}"), help)
+        refuse(Reason::Exists, format!("the key has a value, from revision {present}"), help)
     } else {
         let help = "read the value again, and send its ETag";
-        refuse("CHANGED", format!("If-Match does not name the value's revision, {present}"), help)
+        refuse(
+            Reason::Changed,
+            format!("If-Match does not name the value's revision, {present}"),
+            help,
+        )
     };
     error.field("mod_revision", number(present)).header(ETAG, &headers::etag(present))
 }
@@ -220,8 +225,8 @@ fn stale_claim(call: &Call) -> Error {
     let [token, name] = ["fence", "changesource"].map(|it| call.query.text(it).unwrap_or_default());
     let cause = format!("token {token} does not hold change source {name}");
     let help = "stop the work; /v1/changesources lists the owners";
-    Error::new(StatusCode::CONFLICT, ("stale-fence", "STALE_FENCE"), cause, help)
-        .counted("STALE_FENCE")
+    Error::new(StatusCode::CONFLICT, ("stale-fence", Reason::StaleFence), cause, help)
+        .counted(Reason::StaleFence)
 }
 
 fn no_key(object: &ObjectName, key: &str) -> Error {

@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::removal::Gone;
 use holdfast_machine::{Event, State, grouped, values};
+use holdfast_proto::v1::Reason;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::answer::REVISION;
@@ -176,7 +177,7 @@ impl Subject<'_> {
                 Step::Idle => {
                     let cause = "this node has lost contact with the leader, or lags".to_owned();
                     return Err(Error::unavailable(
-                        ("no-quorum", "NO_LEADER"),
+                        ("no-quorum", Reason::NoLeader),
                         cause,
                         "try another node",
                     ));
@@ -185,7 +186,10 @@ impl Subject<'_> {
                     return Err(gone(format!("this node has no changes before revision {oldest}")));
                 }
                 Step::Stopping => {
-                    return Err(Error::not_ready("STOPPING", "this node is stopping".to_owned()));
+                    return Err(Error::not_ready(
+                        Reason::Stopping,
+                        "this node is stopping".to_owned(),
+                    ));
                 }
             };
             if object.is_none() && matches!(self, Subject::Value(..) | Subject::Keys(..)) {
@@ -273,7 +277,8 @@ impl Subject<'_> {
 
 fn gone(cause: String) -> Error {
     let help = "read again without after, and continue with the Holdfast-Revision of that answer";
-    Error::new(StatusCode::GONE, ("compacted", "COMPACTED"), cause, help).counted("COMPACTED")
+    Error::new(StatusCode::GONE, ("compacted", Reason::Compacted), cause, help)
+        .counted(Reason::Compacted)
 }
 
 #[cfg(test)]
@@ -286,7 +291,7 @@ mod tests {
         for (memory_limit, max) in [(None, 4096), (Some(8 << 30), 4096), (Some(256 << 20), 2048)] {
             let waiting = Waiting::new(memory_limit);
             let mut places: Vec<_> = (0..max).map(|_| waiting.place()).collect::<Result<_>>()?;
-            assert_eq!(waiting.place().err().as_ref().map(Error::reason), Some("OVERLOADED"));
+            assert_eq!(waiting.place().err().as_ref().map(Error::reason), Some(Reason::Overloaded));
             places.pop();
             drop(waiting.place()?);
         }

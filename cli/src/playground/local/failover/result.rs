@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Error, Fence};
+use holdfast_client::{Error, Fence, Reason};
 use serde_json::{Value, json};
 
 use crate::cluster::Connection;
@@ -68,7 +68,9 @@ pub(super) async fn check_refused(
     let state = connection.client.state();
     let object = connection.call(state.get_object_id(object, "cli")).await?;
     match state.set_fenced(object, "last_change", b"\"late\"".to_vec(), old).await {
-        Err(Error::Refused { reason, .. }) if reason == "STALE_FENCE" => Ok(object),
+        Err(Error::Refused { reason, .. }) if reason == Reason::StaleFence.as_str_name() => {
+            Ok(object)
+        }
         Err(other) => Err(connection.explain(&other).await),
         Ok(_) => {
             Err(Failure::new(Code::DemoFailed, format!("the stale fence {} was taken", old.token))

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{Client, Error, Fence};
+use holdfast_client::{Client, Error, Fence, Reason};
 use jiff::Timestamp;
 
 use crate::cluster::{CallArgs, Connection, connect, endpoints};
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: &WorkArgs) -> Outcome<Exit> {
     loop {
         let line = match job(&client, args).await {
             Ok(number) => format!("job {number} of {} (fence {})", args.changesource, args.fence),
-            Err(error) if error.reason() == Some("STALE_FENCE") => {
+            Err(error) if error.known_reason() == Some(Reason::StaleFence) => {
                 return Err(connect::failure(&error));
             }
             Err(error) => error.to_string(),

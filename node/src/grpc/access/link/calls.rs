@@ -14,6 +14,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use holdfast_machine::grouped;
+use holdfast_proto::v1::Reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
@@ -114,5 +115,5 @@ impl Calls {
 }
 
 fn overloaded(message: &str) -> Status {
-    to_stranger(Code::Unavailable, "OVERLOADED", message)
+    to_stranger(Code::Unavailable, Reason::Overloaded, message)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use holdfast_proto::tls::Untrusted;
 use holdfast_proto::v1::seeds_client::SeedsClient;
-use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
+use holdfast_proto::v1::{InitRequest, InitResponse, InitStep, Reason};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -92,7 +92,7 @@ fn check_all(answers: &Answers<'_>) -> Result<(), Status> {
     if !refusing.is_empty() {
         Err(refused(&causes(&refusing)))
     } else if !missing.is_empty() {
-        Err(to_stranger(Code::Unavailable, "NODE_MISSING", &causes(&missing)))
+        Err(to_stranger(Code::Unavailable, Reason::NodeMissing, &causes(&missing)))
     } else {
         Ok(())
     }

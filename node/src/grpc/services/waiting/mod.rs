@@ -17,6 +17,7 @@ use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::trust::{Authority, SecretHash};
 use holdfast_proto::secrets::{TEXT_BYTES_MAX, Token};
 use holdfast_proto::v1;
+use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::seeds_server::{Seeds, SeedsServer};
 use tokio::sync::Notify;
 use tonic::service::Routes;
@@ -138,12 +139,12 @@ fn check_admin(seed: &Seed, request: &Request) -> Result<(), Status> {
     }
     let message = "an empty node knows only the admin's credential that was written with its seed";
     audit::refused(link.remote.ip(), message);
-    Err(to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message))
+    Err(to_stranger(Code::Unauthenticated, Reason::Unauthenticated, message))
 }
 
 /// Builds an `UNAVAILABLE` status with the reason `NO_LEADER`, which makes clients of all releases try another node.
 fn unavailable(message: &str) -> Status {
-    to_stranger(Code::Unavailable, "NO_LEADER", message)
+    to_stranger(Code::Unavailable, Reason::NoLeader, message)
 }
 
 struct Calls(Arc<Waiting>);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
+use holdfast_proto::v1::{InitRequest, InitResponse, InitStep, Reason};
 use tonic::{Code, Status};
 
 use super::{STARTING, Waiting, unavailable};
@@ -97,7 +97,7 @@ pub(super) fn other_founder(seed: &super::Seed) -> String {
 }
 
 pub(super) fn refused(message: &str) -> Status {
-    to_stranger(Code::FailedPrecondition, "INIT_REFUSED", message)
+    to_stranger(Code::FailedPrecondition, Reason::InitRefused, message)
 }
 
 fn unusable(error: DirError) -> Status {
