@@ -21,10 +21,10 @@ CERTIFICATE_LEFT_S_MIN = 7 * 86400
 DISK_FREE_MIN = 0.1
 _UP = "run holdfast-site up there"
 _PATRONICTL = "/opt/patroni/bin/patronictl -c /etc/patroni"
-_UNUSABLE = "connected workers that no builder can use"
-"""The beginning of a sentence in a master's status."""
-_FAILED = "has failed to start"
-"""The end of another. Most services start only on the active master, after a deploy has passed."""
+_UNUSABLE = "workers-unusable"
+"""A kind of sentence in a master's status."""
+_FAILED = "service-failed"
+"""Another. Most services start only on the active master, after a deploy has passed."""
 _STALLED = "stalled"
 """The warning that is only a note: it must not block the restart or the deploy that ends it."""
 _CHECK_OF_UNIT = {"keepalived": "address", "haproxy": "proxy", "buildbot@master": "master"}
@@ -128,13 +128,21 @@ def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
             yield Problem("master", what, one["help"])
     if status and status.get("buildbot"):
         for master in status["buildbot"]["masters"]:
-            for line in master["held"]:
-                if line.startswith(_UNUSABLE):
+            kinds = master.get("held_kinds") or map(_kind_by_wording, master["held"])
+            for line, kind in zip(master["held"], kinds):
+                if kind == _UNUSABLE:
                     advice = "see its twistd.log, and restart those workers"
                     yield Problem("master", f"{master['master']} has {line}", advice)
-                elif line.endswith(_FAILED):
+                elif kind == _FAILED:
                     advice = "see its twistd.log, and deploy working files"
                     yield Problem("master", f"on {master['master']}, {line}", advice)
+
+
+def _kind_by_wording(line: str) -> str:
+    """Reads a sentence that a master or a command of the previous release gives without a kind."""
+    if line.startswith("connected workers that no builder can use"):
+        return _UNUSABLE
+    return _FAILED if line.endswith("has failed to start") else "other"
 
 
 def _site_warnings(status: dict[str, Any] | None) -> list[dict[str, Any]]:

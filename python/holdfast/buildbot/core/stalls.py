@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import sqlalchemy as sa
 from twisted.internet import defer
 
+from holdfast.buildbot import remarks
 from holdfast.buildbot.adapter.gate import Gate
 from holdfast.buildbot.core import requests
 from holdfast.buildbot.core.loops import Loop, spawn
@@ -38,15 +39,16 @@ Progress = dict[str, object]
 
 
 class Kind(NamedTuple):
-    """The words of a warning. ``holdfast-buildbot status --strict`` relies on ``name``."""
+    """The words of a warning, and what programs are told."""
 
     name: str
     symptom: str
+    remark: remarks.Kind = remarks.Kind.BUILDS_STALLED
 
 
 SCHEDULER = Kind("scheduler", "a change waits for {}, but none was finished")
 DISTRIBUTOR = Kind("distributor", "{} could build on a free worker, but no request was looked at")
-REPORTER = Kind("reporter", "an event waits for {}, but none was handed over")
+REPORTER = Kind("reporter", "an event waits for {}, but none was handed over", remarks.Kind.OTHER)
 
 
 class Stalls:
@@ -182,4 +184,4 @@ class _Check:
         warning = f"stalled {self._kind.name}: {symptom} for {STALLED_S / 60:g} minutes"
         if self.warning is None:
             note(f"warning: {warning}")
-        self.warning = warning
+        self.warning = remarks.Remark(warning, self._kind.remark)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Callable
 
+from holdfast.buildbot.remarks import Kind, Remark
+
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
@@ -23,10 +25,7 @@ class Unusable:
         """When each connection was first found unusable."""
 
     def warnings(self) -> list[str]:
-        """Returns a warning if any worker is unusable.
-
-        ``holdfast-site check`` matches the beginning of its text.
-        """
+        """Returns a warning if any worker is unusable."""
         now, master = self._clock(), self._master
         found = [
             one
@@ -39,4 +38,5 @@ class Unusable:
         names = sorted(one.name for one in found if now - self._since[one.conn] > LOGIN_S)
         more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
         listed = ", ".join(names[:NAMED_MAX]) + more
-        return [f"connected workers that no builder can use: {listed}"] if names else []
+        sentence = f"connected workers that no builder can use: {listed}"
+        return [Remark(sentence, Kind.WORKERS_UNUSABLE)] if names else []

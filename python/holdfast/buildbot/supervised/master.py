@@ -19,7 +19,7 @@ from twisted.application.service import IServiceCollection
 from twisted.internet.error import CannotListenError
 from twisted.scripts import twistd
 
-from holdfast.buildbot import adapter
+from holdfast.buildbot import adapter, remarks
 from holdfast.buildbot.adapter import guards
 from holdfast.buildbot.adapter.parts import Use
 from holdfast.buildbot.adapter.patches import Patches
@@ -29,6 +29,7 @@ from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.gates import web
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.locks.service import LockService
+from holdfast.buildbot.remarks import Remark
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.supervised import configuration, duplicate_masters, files, load_lock, logs
 from holdfast.buildbot.supervised.connection import ERRORS_MAX
@@ -184,9 +185,11 @@ class Supervised:
             self._fail(failure.value)
         elif failure is not None and (found := _HALF_ACTIVE.fullmatch(str(event.get("why")))):
             cause = files.describe(failure.value)[:ERROR_MAX]
-            is_service = found[1] in self._master.config.services
-            what = wire.FAILED_TO_START if is_service else wire.FAILED_TO_ACTIVATE
-            self._half_active[found[1]] = f"{found[1]!r} {what}{cause}"
+            if found[1] in self._master.config.services:
+                self._half_active[found[1]] = remarks.failed_service(found[1], cause)
+            else:
+                sentence = f"{found[1]!r} has failed in its activation: {cause}"
+                self._half_active[found[1]] = Remark(sentence, remarks.Kind.ACTIVATION_FAILED)
         elif self._standing is None:
             self._connection.tell(last_line=logger.formatEvent(event)[:200])
 
@@ -224,11 +227,12 @@ class Supervised:
         now, running = time.monotonic(), running_builds(self._master)
         builds = sorted((x for x in running if x.number is not None), key=lambda x: x.buildid)
         self._began = {one.buildid: self._began.get(one.buildid, now) for one in builds}
-        failures = [
-            f"the service {name!r} {wire.FAILED_TO_START}{files.describe(error):.{ERROR_MAX}}"
+        failures: list[str] = [
+            remarks.failed_service(name, files.describe(error)[:ERROR_MAX])
             for name, error in standing.failed_services.items()
         ]
         failures += list(self._half_active.values())[:ERRORS_MAX]
+        warnings = [*failures, *layout.warnings, *standing.warnings]
         if not standing.is_stopping:
             # The heir gets the ports that a stopping master closes.
             more["ports"] = self._ports.in_use()
@@ -243,7 +247,8 @@ class Supervised:
             requests=_requests_of(running),
             has_machines=standing.has_machines,
             has_lease=None if standing.is_stopping else layout.has_lease,
-            warnings=[*failures, *layout.warnings, *standing.warnings],
+            warnings=warnings,
+            warning_kinds=remarks.kinds(warnings),
             starting_services=standing.starting_services,
             files={**self._loaded.digests, wire.CONFIGURATION: standing.configuration or ""},
             last_line="",

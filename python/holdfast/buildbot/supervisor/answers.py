@@ -8,15 +8,9 @@ import signal
 from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, Optional
 
+from holdfast.buildbot.remarks import Kind
 from holdfast.buildbot.supervisor import status
-from holdfast.buildbot.supervisor.wire import (
-    ACTIVE,
-    DRAINING,
-    FAILED_TO_ACTIVATE,
-    REPORT_S,
-    STARTING,
-    Failure,
-)
+from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, REPORT_S, STARTING, Failure
 
 if TYPE_CHECKING:
     from holdfast.buildbot.supervisor.site import Site
@@ -114,7 +108,7 @@ def _handed_over(
         yield _held_up(old)
     active = site.active
     assert active is not None, "the loop has waited for one"
-    warnings += [one for one in active.report.warnings if FAILED_TO_ACTIVATE in one]
+    warnings += active.report.warnings_of(Kind.ACTIVATION_FAILED)
     counts = filter(None, (one.report.build_count for one in _older(site, generation)))
     rest = "".join(f" The old master finishes {status.builds(count)}." for count in counts)
     line = f"Restarted: {active} is active.{rest}"
@@ -146,7 +140,7 @@ def _services_started(site: Site) -> Waiting:
     until_s = active.detector.running_s + ACTIVATION_S
     while active in site.twins and active.detector.running_s < until_s:
         yield None
-    status.refuse_failed_services(active.report.warnings)
+    status.refuse_failed_services(active.report)
 
 
 def _reconfigure(site: Site, patience_s: float) -> Answer:

@@ -13,6 +13,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, TextIO
 
+from holdfast.buildbot import remarks
 from holdfast.buildbot.supervisor import directory, neighbours, processes, sockets, status
 from holdfast.buildbot.supervisor.arguments import has_buildbot, parser, pass_on
 from holdfast.buildbot.supervisor.environment import Environment
@@ -211,8 +212,10 @@ def _status(arguments: argparse.Namespace) -> int:
     if end is not None:
         end.settimeout(STATUS_S)
     found = status.of_stopped() if end is None else _ask(end, arguments, command="status")
+    warnings: list[str] = [*remarks.received(found["warnings"], found.get("warning_kinds"))]
     if os.getcwd() != before:
-        found["warnings"].append(f"the directory was replaced; the site runs in {os.getcwd()}")
+        warnings.append(f"the directory was replaced; the site runs in {os.getcwd()}")
+    found.update(warnings=warnings, warning_kinds=remarks.kinds(warnings))
     if arguments.output != "text":
         print(json.dumps(found, indent=2 if arguments.output == "json" else None))
     elif not arguments.quiet:

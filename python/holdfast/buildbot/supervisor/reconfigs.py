@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from holdfast.buildbot.supervisor.wire import (
     ACTIVE,
     DRAINING,
-    FAILED_RECONFIG,
     STANDBY,
     STARTING,
     Failure,
@@ -71,7 +70,7 @@ class Reconfigs:
                 return
             self.done = self._running[1]
             if active.report.errors:
-                self.failure = active.failure(FAILED_RECONFIG)
+                self.failure = active.failure("the reconfiguration has failed")
         self._running = None
         if self.done == self.asked:
             return

@@ -23,6 +23,7 @@ SHARED = [
 ]
 MAY_IMPORT = {
     "adapter": [],
+    "remarks": [],
     "core": [],
     "polling": ["core"],
     "connectors": ["core"],
@@ -60,7 +61,7 @@ def module_of(path):
 
 def test_each_folder_has_a_place_in_the_order():
     folders = {module_of(path.parent) for path in PACKAGE.glob("*/**/__init__.py")}
-    assert folders == set(MAY_IMPORT) - {"service", "shared.link"}
+    assert folders == set(MAY_IMPORT) - {"remarks", "service", "shared.link"}
 
 
 def test_parts_import_only_lower_parts():
@@ -69,7 +70,7 @@ def test_parts_import_only_lower_parts():
         f"{module_of(path)} imports {name}"
         for path, part in parts.items()
         for name in imports_of(path)
-        if part != TOP and part_of(name) not in (part, "adapter", *MAY_IMPORT[part])
+        if part != TOP and part_of(name) not in (part, "adapter", "remarks", *MAY_IMPORT[part])
     ]
     assert upward == []
 

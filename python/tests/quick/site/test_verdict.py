@@ -10,6 +10,7 @@ from dataclasses import asdict, replace
 
 import pytest
 
+from holdfast.buildbot.remarks import Kind
 from holdfast_site import check, patroni, reports, verdict
 from holdfast_site.directory import SHIPPED
 from holdfast_site.reports import Report
@@ -25,6 +26,12 @@ QUEUE = Queue(workers=1, running=0, waiting_since=NOW - HOUR, last_build_at=NOW 
 CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [], "masters": []}}
 UNUSABLE = {"master": "a", "held": ["connected workers that no builder can use: w2", "x waits"]}
 FAILED = {"master": "a", "held": ["the service 'irc' has failed to start"]}
+REWORDED = {
+    "master": "a",
+    "held": ["no bot", "x has failed to start"],
+    "held_kinds": [Kind.SERVICE_FAILED.value, Kind.OTHER.value],
+}
+IDLE = {"master": "a", "held": ["idle workers"], "held_kinds": [Kind.WORKERS_UNUSABLE.value]}
 REPLICA, HEIR = {"role": "replica"}, {"role": "replica", "sync_standby": True}
 DIFFERS = {"check": "configuration-differs", "names": ["ci-2"], "help": "reconfigure"}
 
@@ -88,6 +95,16 @@ def facts(*, last=(), each=(), queue=(), first=None, second=HEIR, third=REPLICA,
             facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [FAILED]}}),
             "master",
             "on a, the service 'irc'",
+        ),
+        (
+            facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [REWORDED]}}),
+            "master",
+            "on a, no bot",
+        ),
+        (
+            facts(cluster={**CLUSTER, "buildbot": {"sites": [], "masters": [IDLE]}}),
+            "master",
+            "a has idle workers",
         ),
         (facts(limits_lag=True), "database", "after a large write"),
         (

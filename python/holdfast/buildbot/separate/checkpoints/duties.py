@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import defer, task
 
-from holdfast.buildbot import adapter
+from holdfast.buildbot import adapter, remarks
 from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
 from holdfast.buildbot.core.notes import note
@@ -122,7 +122,7 @@ class Duties:
 
     def warnings(self) -> list[str]:
         """Says what is held back, for operators."""
-        failed = [f"the service {name!r} has failed to start" for name in self._services.failures()]
+        failed: list[str] = [remarks.failed_service(name) for name in self._services.failures()]
         failed += [f"cannot open the port {one}" for one in self._ports.failing()]
         failed += self._schedulers.warnings()
         failed += self.role.tenure.warnings() if self.role.tenure else []

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import threads
 
-from holdfast.buildbot import adapter
+from holdfast.buildbot import adapter, remarks
 from holdfast.buildbot.adapter.activity import running
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
@@ -129,9 +129,8 @@ class WithStandby(Separate):
         if duties is None:
             return status
         role = duties.role
-        status.update(
-            held=[*filter(None, [self._why_unclear]), *duties.warnings()], takeover=duties.takeover
-        )
+        held = [*filter(None, [self._why_unclear]), *duties.warnings()]
+        status.update(held=held, held_kinds=remarks.kinds(held), takeover=duties.takeover)
         if role.site is not None and not role.is_stopping:
             status["role"] = "active" if role.is_active else "standby"
             status["workers"] = sum(one.conn is not None for one in master.workers)

@@ -9,6 +9,7 @@ from buildbot.locks import MasterLock
 from buildbot.schedulers.forcesched import ForceScheduler
 from twisted.internet import defer, task
 
+from holdfast.buildbot import remarks
 from holdfast.buildbot.core import stalls
 from holdfast.buildbot.supervisor import status
 
@@ -37,6 +38,7 @@ def change_lock(master):
 
 def strict_exit_code(warnings):
     said = {"verdict": "healthy", "restart": None, "warnings": warnings}
+    said["warning_kinds"] = remarks.kinds(warnings)
     assert status.exit_code(said, is_strict=False) == 0
     return status.exit_code(said, is_strict=True)
 
@@ -63,9 +65,10 @@ def test_lock_that_stays_taken_is_reported_until_it_is_free(site, lock_of, start
     a.hook("r")
     worker.unpause()
     site.wait(LONG_S)
-    [warning] = a.status["stalled"]
-    assert warning.startswith(start)
+    [warning] = a.master.service_manager.namedServices["Holdfast"].layout.stalls.warnings()
+    assert a.status["stalled"] == [warning]
     assert (site.log.count(warning), strict_exit_code([warning])) == (1, code)
+    assert warning.startswith(start)
     lock_of(a).release()
     site.wait(3)
     assert (a.reports, a.status.get("stalled")) == ([0], None)

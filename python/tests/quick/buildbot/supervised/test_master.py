@@ -218,6 +218,7 @@ def test_errors_that_buildbot_only_logs_are_reported(master, supervisor):
     master.twin.see({"why": fatal, "failure": Failure(CannotListenError("", 8010, OSError()))})
     master.twin.see({"log_format": "a later line"})
     report = supervisor.report
+    assert report.warning_kinds[0] == "activation-failed"
     assert report.warnings[0].startswith("'git' has failed in its activation: ValueError")
     assert (report.error_code, report.last_line) == ("port-in-use", "")
 

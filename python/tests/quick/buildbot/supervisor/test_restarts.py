@@ -194,6 +194,9 @@ def test_reconfiguration_during_a_queued_restart_counts_as_a_deploy(machine):
     [
         ({"warnings": ["no build starts"]}, [0, 0]),
         ({"warnings": ["the service 'bot' has failed to start: OSError"]}, [0, 1]),
+        ({"warnings": ["any sentence"], "warning_kinds": ["service-failed"]}, [0, 1]),
+        ({"warnings": ["'x' has failed to start: no"], "warning_kinds": ["other"]}, [0, 0]),
+        ({"warnings": ["any sentence"], "warning_kinds": ["of-a-later-release"]}, [0, 0]),
         ({"errors": ["NameError"]}, [0, 1]),
         ({"role": DRAINING}, [4, 4]),
     ],
@@ -221,7 +224,7 @@ def test_restart_waits_for_the_services_and_fails_with_one_of_them(machine):
     heir.leads().says(starting_services=["bot"])
     machine.wait(20)
     assert restart.said == "services are starting: 'bot'"
-    heir.says(starting_services=[], warnings=["the service 'bot' has failed to start: OSError"])
+    heir.says(starting_services=[], warnings=["'bot' has failed"], warning_kinds=["service-failed"])
     machine.wait(3)
     assert (restart.outcome, heir.signals) == ("failed", [])
     assert "stays active" in restart.said

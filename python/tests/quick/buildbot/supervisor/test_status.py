@@ -10,7 +10,7 @@ import re
 import pytest
 
 from holdfast.buildbot.supervisor import crashes, status
-from holdfast.buildbot.supervisor.wire import CONFIGURATION, FAILED_TO_ACTIVATE
+from holdfast.buildbot.supervisor.wire import CONFIGURATION
 
 
 def shown(machine):
@@ -39,7 +39,7 @@ def test_text_follows_a_deploy_and_a_stop(machine):
 
 @pytest.mark.parametrize(("is_active", "code"), [(True, 1), (False, 4)])
 def test_strict_status_fails_on_a_scheduler_but_hides_no_outage(machine, is_active, code):
-    active = machine.pair()[0].says(warnings=[f"'nightly' {FAILED_TO_ACTIVATE}OSError"])
+    active = machine.pair()[0].says(warnings=["any sentence"], warning_kinds=["activation-failed"])
     if not is_active:
         active.drains()
     machine.wait()
