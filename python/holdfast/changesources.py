@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Callable, TypeVar, Union
 from holdfast._engine import arguments
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
-from holdfast.errors import AlreadyClaimed, Claimant, Header, StaleFence
+from holdfast.errors import AlreadyClaimed, Claimant, Header, Reason, StaleFence
 from holdfast.masters import malformed
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class ChangeSources:
         # A name may itself begin with a blank.
         if found := ids.get(text.rpartition(":")[0], ids.get(name)):
             return Fence(found, token)
-        raise StaleFence("STALE_FENCE", f"change source {name} does not exist")
+        raise StaleFence(Reason.STALE_FENCE, f"change source {name} does not exist")
 
     async def set_master(self, changesource_id: int, master_id: int | None) -> int:
         """Gives a change source to a master, which needs no lease (Buildbot's own claim).

@@ -16,6 +16,8 @@ import enum
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from holdfast._wire.reasons import Reason
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
@@ -42,6 +44,7 @@ __all__ = [
     "NotFound",
     "OtherCluster",
     "OutcomeUnknown",
+    "Reason",
     "Refused",
     "SessionExpired",
     "SourceRemoved",
@@ -132,7 +135,7 @@ class HoldfastError(Exception):
     applied: Applied = Applied.NO
     """Whether the call may have changed something. Failed reads change nothing."""
     reason: str | None = None
-    """The stable reason of a refusal, such as ``STALE_FENCE``; None for other errors."""
+    """The name of a refusal's ``Reason``, such as ``STALE_FENCE``; None for other errors."""
     attempts: Sequence[Attempt] = ()
     """What happened at each endpoint, for errors about reaching the cluster."""
     header: Header | None = None
@@ -146,7 +149,7 @@ class HoldfastError(Exception):
     @property
     def is_session_gone(self) -> bool:
         """Whether the cluster reported the session as unknown or expired."""
-        return self.reason in ("SESSION_EXPIRED", "UNKNOWN_SESSION")
+        return self.reason in (Reason.SESSION_EXPIRED, Reason.UNKNOWN_SESSION)
 
 
 class _Unreached(HoldfastError):
@@ -213,11 +216,11 @@ class Refused(HoldfastError):
         fields: Mapping[str, str] | None = None,
         header: Header | None = None,
     ) -> None:
-        self.reason = reason
+        self.reason = str(reason)
         self.message = message
         self.fields = dict(fields or {})
         self.header = header
-        super().__init__(reason, message, self.fields, header)
+        super().__init__(self.reason, message, self.fields, header)
 
     def __str__(self) -> str:
         return self.message
@@ -299,7 +302,7 @@ class LeaseLost(Refused):
 
     def __init__(
         self,
-        reason: str = "LEASE_LOST",
+        reason: str = Reason.LEASE_LOST,
         message: str = "the lease is lost; open a new one",
         fields: Mapping[str, str] | None = None,
         header: Header | None = None,
@@ -325,7 +328,7 @@ class AlreadyClaimed(Refused):
             f"already claimed by master {claimant.master_name!r} (id {claimant.master_id}) "
             f"under token {claimant.token}"
         )
-        super().__init__("ALREADY_CLAIMED", message, None, header)
+        super().__init__(Reason.ALREADY_CLAIMED, message, None, header)
         self.claimant = claimant
         self.args = (claimant, header)
 
@@ -338,7 +341,7 @@ class LeaseHeld(Refused):
             f"master {held_by.name!r} is run by another instance, whose lease {held_by.lease_id} "
             f"expires in {held_by.remaining:.1f} s; stop it, or give this one another name"
         )
-        super().__init__("LEASE_HELD", message, None, header)
+        super().__init__(Reason.LEASE_HELD, message, None, header)
         self.held_by = held_by
         self.args = (held_by, header)
 
@@ -347,23 +350,25 @@ class LockTaken(Refused):
     """The lock was not free within the time that the caller wanted to wait."""
 
     def __init__(self, lock: str, header: Header | None = None) -> None:
-        super().__init__("LOCK_TAKEN", f"lock {lock!r} is held by others", {"lock": lock}, header)
+        super().__init__(
+            Reason.LOCK_TAKEN, f"lock {lock!r} is held by others", {"lock": lock}, header
+        )
         self.args = (lock, header)
 
 
 _BY_REASON: dict[str, type[Refused]] = {
-    "SESSION_EXPIRED": SessionExpired,
-    "UNKNOWN_SESSION": SessionExpired,
-    "STALE_FENCE": StaleFence,
-    "LOCK_LOST": StaleFence,
-    "CREATION_LOST": CreationLost,
-    "COMPACTED": Compacted,
-    "LEASE_LOST": LeaseLost,
-    "OTHER_CLUSTER": OtherCluster,
-    "TLS_REQUIRED": AccessDenied,
-    "UNAUTHENTICATED": AccessDenied,
-    "FORBIDDEN": AccessDenied,
-    "FOREIGN_USER": AccessDenied,
+    Reason.SESSION_EXPIRED: SessionExpired,
+    Reason.UNKNOWN_SESSION: SessionExpired,
+    Reason.STALE_FENCE: StaleFence,
+    Reason.LOCK_LOST: StaleFence,
+    Reason.CREATION_LOST: CreationLost,
+    Reason.COMPACTED: Compacted,
+    Reason.LEASE_LOST: LeaseLost,
+    Reason.OTHER_CLUSTER: OtherCluster,
+    Reason.TLS_REQUIRED: AccessDenied,
+    Reason.UNAUTHENTICATED: AccessDenied,
+    Reason.FORBIDDEN: AccessDenied,
+    Reason.FOREIGN_USER: AccessDenied,
 }
 _BY_CODE: dict[int, type[Refused]] = {
     3: BadRequest,  # INVALID_ARGUMENT
@@ -390,4 +395,4 @@ def other_cluster(meant: str, present: str) -> OtherCluster:
         f"call is for cluster {meant}, but this client uses cluster {present}; "
         "look up ids again by name"
     )
-    return OtherCluster("OTHER_CLUSTER", message, {"meant": meant, "present": present})
+    return OtherCluster(Reason.OTHER_CLUSTER, message, {"meant": meant, "present": present})

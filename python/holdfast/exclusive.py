@@ -34,6 +34,7 @@ from holdfast.errors import (
     NotApplied,
     OtherCluster,
     OutcomeUnknown,
+    Reason,
     SourceRemoved,
     StaleFence,
     Unavailable,
@@ -161,7 +162,7 @@ class Tenure:
         except Unavailable as error:
             raise NotApplied(error.summary, error.attempts, error.header) from error
         if not self.creator.is_live:
-            raise CreationLost("CREATION_LOST", "the right to create ended before it was used")
+            raise CreationLost(Reason.CREATION_LOST, "the right to create ended before it was used")
 
     def end(self) -> None:
         """Stops renewing, without notifying the cluster."""
@@ -328,7 +329,7 @@ async def _check_fence(context: Context, fence: AnyFence) -> None:
         lock = (await context.read(calls.GET_LOCK, request)).lock
         if all(holder.token != token for holder in lock.holders):
             message = f"token {token} no longer holds lock {fence.lock}; acquire it again"
-            raise StaleFence("LOCK_LOST", message, {"lock": fence.lock, "token": str(token)})
+            raise StaleFence(Reason.LOCK_LOST, message, {"lock": fence.lock, "token": str(token)})
         return
     number = fence.changesource_id
     source = await ChangeSources(context).get(number)
@@ -338,9 +339,9 @@ async def _check_fence(context: Context, fence: AnyFence) -> None:
     fields = {"changesource_id": str(number), "token": str(token)}
     if source is None:
         message = f"change source {number} does not exist"
-        raise SourceRemoved("UNKNOWN_CHANGE_SOURCE", message, fields)
+        raise SourceRemoved(Reason.UNKNOWN_CHANGE_SOURCE, message, fields)
     message = f"token {token} no longer holds change source {number}; claim it again"
-    raise StaleFence("STALE_FENCE", message, fields)
+    raise StaleFence(Reason.STALE_FENCE, message, fields)
 
 
 def _told(response: state_pb2.AskToCreateResponse | state_pb2.KeepCreatingResponse) -> _Told:

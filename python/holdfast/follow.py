@@ -25,7 +25,7 @@ from holdfast._engine import arguments, task
 from holdfast._engine.errand import Errand
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, state_pb2
-from holdfast.errors import BadRequest, Compacted, OtherCluster, Refused, Unavailable
+from holdfast.errors import BadRequest, Compacted, OtherCluster, Reason, Refused, Unavailable
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
@@ -205,12 +205,14 @@ class Follower:
             return 0
         parts = _CURSOR.fullmatch(self._after)
         if not parts:
-            raise BadRequest("BAD_CURSOR", f"the cursor {self._after!r} is malformed")
+            raise BadRequest(Reason.BAD_CURSOR, f"the cursor {self._after!r} is malformed")
         if parts[1] != cluster:
             message = f"the cursor is of cluster {parts[1]}, not {cluster}; start again without it"
-            raise OtherCluster("OTHER_CLUSTER", message, {"meant": parts[1], "present": cluster})
+            raise OtherCluster(
+                Reason.OTHER_CLUSTER, message, {"meant": parts[1], "present": cluster}
+            )
         if parts[2] != self._subject or int(parts[3]) > newest:
-            raise BadRequest("BAD_CURSOR", f"{self._after!r} is not a cursor of this object")
+            raise BadRequest(Reason.BAD_CURSOR, f"{self._after!r} is not a cursor of this object")
         return int(parts[3])
 
     async def _page(self, after: str, limit: int = 0) -> state_pb2.ListStateResponse:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from holdfast._engine import task
 from holdfast._engine.life import Life, Loss
 from holdfast._lease.holding import Holding
-from holdfast.errors import Applied, ClaimEnded, LeaseLost
+from holdfast.errors import Applied, ClaimEnded, LeaseLost, Reason
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -116,8 +116,8 @@ class HeldClaim(Holding[None]):
             fields.update(
                 changesource_id=str(self.fence.changesource_id), token=str(self.fence.token)
             )
-            return ClaimEnded("STALE_FENCE", self._ending(), fields, applied=applied)
-        return LeaseLost("LEASE_LOST", self._ending(), fields, applied=applied)
+            return ClaimEnded(Reason.STALE_FENCE, self._ending(), fields, applied=applied)
+        return LeaseLost(Reason.LEASE_LOST, self._ending(), fields, applied=applied)
 
     def _ending(self) -> str:
         if self._is_taken:

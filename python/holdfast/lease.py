@@ -47,6 +47,7 @@ from holdfast.errors import (
     LeaseLost,
     OtherCluster,
     OutcomeUnknown,
+    Reason,
     Refused,
     SessionExpired,
 )
@@ -513,7 +514,7 @@ class LeaseHolder(Holding[int]):
     def _lost(self, applied: Applied) -> LeaseLost:
         self.is_loss_seen = True
         fields = {"lease": str(self.lease.id)}
-        return LeaseLost("LEASE_LOST", self.ending(), fields, applied=applied)
+        return LeaseLost(Reason.LEASE_LOST, self.ending(), fields, applied=applied)
 
     def ending(self) -> str:
         """A message that says how the lease ended."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from holdfast import exclusive, transfer
 from holdfast._engine import arguments, jitter, task
 from holdfast._wire import calls, common_pb2, state_pb2
-from holdfast.errors import BadRequest, Header, NotApplied, NotFound
+from holdfast.errors import BadRequest, Header, NotApplied, NotFound, Reason
 from holdfast.follow import Follower
 
 if TYPE_CHECKING:
@@ -203,7 +203,7 @@ class State:
                 "look its name up again"
             )
             fields = {"object_id": str(object_id)}
-            raise NotFound("UNKNOWN_OBJECT", message, fields, Header.of(got.header))
+            raise NotFound(Reason.UNKNOWN_OBJECT, message, fields, Header.of(got.header))
         return Value(got.value, got.mod_revision, got.header.revision) if got.found else None
 
     async def get_many(self, object_id: int, names: Sequence[str]) -> list[StateItem]:
@@ -405,7 +405,9 @@ class State:
             StaleFence: the claim in the fence has ended.
         """
         if not -(2**63) <= number < 2**63:
-            raise BadRequest("OUT_OF_BOUNDS", f"number is {number}; it must have 64 bits at most")
+            raise BadRequest(
+                Reason.OUT_OF_BOUNDS, f"number is {number}; it must have 64 bits at most"
+            )
         return (await self._edit(object_id, name, fence, add=number)).sum
 
     async def append(
@@ -508,13 +510,13 @@ class State:
             BadRequest: a limit is exceeded.
         """
         if self._fence is not None:
-            raise BadRequest("BAD_REQUEST", "an import cannot be fenced")
+            raise BadRequest(Reason.BAD_REQUEST, "an import cannot be fenced")
         return await transfer.import_rows(self._context, rows)
 
     def _wire_fence(self, given: AnyFence | None) -> common_pb2.Fence | None:
         fence = self._fence if given is None else given
         if self._fence not in (None, fence):
-            raise BadRequest("BAD_REQUEST", "a write has one fence, and this view has another")
+            raise BadRequest(Reason.BAD_REQUEST, "a write has one fence, and this view has another")
         return None if fence is None else fence.to_wire()
 
     async def _edit(
@@ -552,4 +554,4 @@ def _check_size(value: bytes) -> None:
     if len(value) > VALUE_BYTES_MAX:
         message = f"value is {len(value):,} bytes; the limit is {VALUE_BYTES_MAX:,}"
         fields = {"actual": str(len(value)), "allowed": str(VALUE_BYTES_MAX)}
-        raise BadRequest("VALUE_TOO_LARGE", message, fields)
+        raise BadRequest(Reason.VALUE_TOO_LARGE, message, fields)

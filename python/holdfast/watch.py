@@ -52,7 +52,7 @@ from holdfast._events import (
     encode_filter,
 )
 from holdfast._wire import calls, watch_pb2
-from holdfast.errors import Attempt, Compacted, Header, HoldfastError, Refused, Unavailable
+from holdfast.errors import Attempt, Compacted, Header, HoldfastError, Reason, Refused, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,7 +92,7 @@ _PAUSE_MAX = 0.4
 """Longest pause between rounds, in seconds."""
 _REFUSED_ROUNDS_MAX = 7
 """Rounds for which a refusal waits for nodes that cannot serve yet: about a second in all."""
-_ABOUT_NODE = frozenset({"COMPACTED", "TOO_MANY_WATCHES", "UNIMPLEMENTED"})
+_ABOUT_NODE = frozenset({Reason.COMPACTED, Reason.TOO_MANY_WATCHES, Reason.UNIMPLEMENTED})
 """Refusals that are specific to one node. Another node may accept the watch."""
 
 
@@ -362,7 +362,7 @@ def _unavailable(attempts: dict[str, Attempt]) -> Unavailable:
 
 def _replaced(old: str, cluster: str) -> Compacted:
     message = f"cluster {cluster} has replaced {old}; read the state and watch from its revision"
-    return Compacted("COMPACTED", message)
+    return Compacted(Reason.COMPACTED, message)
 
 
 def _home(

@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING
 
 from holdfast import errors
 from holdfast._engine import details, rpc
-from holdfast._engine.tls import UNTRUSTED
-from holdfast.errors import AccessDenied, Header, Refused
+from holdfast.errors import AccessDenied, Header, Reason, Refused
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,7 +28,7 @@ _DOMAIN = "holdfast"
 """The ``domain`` of every ``ErrorInfo`` that a Holdfast node attaches."""
 SILENCE = "no answer"
 """The message for an endpoint that does not answer an attempt."""
-FOREIGN = "FOREIGN_CLUSTER"
+FOREIGN = Reason.FOREIGN_CLUSTER.value
 """The reason for an endpoint that belongs to another cluster."""
 
 _HEADER_FIELDS = {"applied", "reach", *Header.__dataclass_fields__}
@@ -63,7 +62,7 @@ class Reach(enum.Enum):
     """Only this attempt. Another one may succeed."""
 
 
-_FORGOTTEN = frozenset({"SESSION_EXPIRED", "UNKNOWN_SESSION", "STALE_SEQ"})
+_FORGOTTEN = frozenset({Reason.SESSION_EXPIRED, Reason.UNKNOWN_SESSION, Reason.STALE_SEQ})
 _REACHES = {reach.name.lower(): reach for reach in Reach}
 
 
@@ -106,7 +105,9 @@ def raise_if_all_denied(denials: Mapping[str, AccessDenied | None]) -> None:
     if not found or len(found) < len(denials):
         return
     address, first = next(iter(found.items()))
-    message = f"{address} is not trusted: {first}" if first.reason == UNTRUSTED else str(first)
+    message = (
+        f"{address} is not trusted: {first}" if first.reason == Reason.UNTRUSTED else str(first)
+    )
     error = AccessDenied(first.reason, message, first.fields)
     error.attempts = tuple(errors.Attempt(one, None, str(why)) for one, why in found.items())
     raise error
@@ -132,7 +133,7 @@ def read(status: Status) -> Answer:
 
 def _unsaid_reach(reason: str, code: int) -> str:
     """A safe reach for a refusal from an older release, which does not report one."""
-    if code == rpc.UNAVAILABLE or reason in ("OVERLOADED", "OTHER_CLUSTER"):
+    if code == rpc.UNAVAILABLE or reason in (Reason.OVERLOADED, Reason.OTHER_CLUSTER):
         return "node"
     if reason in _FORGOTTEN:
         return "forgotten"
@@ -144,7 +145,7 @@ def _read_bare(status: Status) -> Answer:
     """Parses a status without Holdfast's details, from the connection or another kind of server."""
     if status.code == rpc.UNIMPLEMENTED:
         message = "the server does not support this call; is it a Holdfast node of this version?"
-        return Answer(Fate.REFUSED, message, "UNIMPLEMENTED", status.code)
+        return Answer(Fate.REFUSED, message, Reason.UNIMPLEMENTED.value, status.code)
     # Either side uses these codes to report a time-out.
     is_late = status.code in (rpc.CANCELLED, rpc.DEADLINE_EXCEEDED)
     return Answer(Fate.UNKNOWN, SILENCE if is_late else status.message, code=status.code)

@@ -25,7 +25,7 @@ from holdfast._engine.task import wait
 from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import ListMembersRequest, ListMembersResponse
 from holdfast._wire.common_pb2 import ReadOptions
-from holdfast.errors import Refused
+from holdfast.errors import Reason, Refused
 
 if TYPE_CHECKING:
     from holdfast._engine.endpoint import Endpoint
@@ -163,4 +163,4 @@ def _two_clusters(
         "other_endpoint": other_endpoint.address,
         "other_cluster": other_cluster,
     }
-    return Refused("TWO_CLUSTERS", message, fields)
+    return Refused(Reason.TWO_CLUSTERS, message, fields)

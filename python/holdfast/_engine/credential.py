@@ -14,11 +14,9 @@ import re
 import stat
 from dataclasses import dataclass, field
 
-from holdfast.errors import AccessDenied
+from holdfast.errors import AccessDenied, Reason
 
 VARIABLE = "HOLDFAST_CREDENTIAL"
-BAD_CREDENTIAL = "BAD_CREDENTIAL"
-"""The reason of a call that was not sent because the file cannot be used."""
 NOT_A_PATH = "credential must be the path of a credential file, not its token or its content"
 FILE_BYTES_MAX = 64 << 10
 """Maximum file size in bytes. A typical file is under 1 KiB."""
@@ -50,7 +48,7 @@ class Credential:
             AccessDenied: as ``BAD_CREDENTIAL``.
         """
         if is_secret(path):
-            raise AccessDenied(BAD_CREDENTIAL, NOT_A_PATH)
+            raise AccessDenied(Reason.BAD_CREDENTIAL, NOT_A_PATH)
         content, members = _content(path), None
         # Decoder errors contain their input, so they must not be chained as a cause.
         with contextlib.suppress(ValueError, RecursionError):
@@ -107,7 +105,7 @@ def hide_tokens(text: str) -> str:
 def unusable(path: str, why: str) -> AccessDenied:
     """The error for a file that cannot be used."""
     message = f"cannot use the credential file {path}: {why}; `holdfast clients add` writes one"
-    return AccessDenied(BAD_CREDENTIAL, message, {"path": path})
+    return AccessDenied(Reason.BAD_CREDENTIAL, message, {"path": path})
 
 
 def _content(path: str) -> bytes:

@@ -10,7 +10,7 @@ import os
 from typing import TYPE_CHECKING
 
 from holdfast._engine.credential import hide_tokens, namespace_of
-from holdfast.errors import BadRequest
+from holdfast.errors import BadRequest, Reason
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,7 +28,7 @@ def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[st
             endpoints = default
         elif not endpoints.replace(",", "").strip():
             message = "HOLDFAST_ENDPOINTS is empty; set it to HOST:PORT,…, or unset it"
-            raise BadRequest("BAD_REQUEST", message)
+            raise BadRequest(Reason.BAD_REQUEST, message)
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
     return [hide_tokens(endpoint.strip()) for endpoint in endpoints if endpoint.strip()]
@@ -46,5 +46,5 @@ def chosen_namespace(given: str | None, credential: str | None = None) -> str:
     if not name:
         where = "HOLDFAST_NAMESPACE" if given is None else "namespace"
         message = f"{where} is empty; name a namespace, such as 'default', or leave it unset"
-        raise BadRequest("BAD_REQUEST", message)
+        raise BadRequest(Reason.BAD_REQUEST, message)
     return name

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from holdfast._wire import calls, common_pb2
-from holdfast.errors import BadRequest
+from holdfast.errors import BadRequest, Reason
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -77,7 +77,9 @@ def from_environment() -> tuple[Grant, ...]:
         return tuple(map(_parsed, entries))
     except (ValueError, RecursionError) as error:
         advice = "only `holdfast lock` and `holdfast changesource claim` should set it"
-        raise BadRequest("BAD_REQUEST", f"{VARIABLE} is malformed: {error}; {advice}") from None
+        raise BadRequest(
+            Reason.BAD_REQUEST, f"{VARIABLE} is malformed: {error}; {advice}"
+        ) from None
 
 
 def innermost(grants: Sequence[Grant], cluster: str, namespace: str) -> Grant | None:

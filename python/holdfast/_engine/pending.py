@@ -16,7 +16,14 @@ from holdfast._call import Req, Res
 from holdfast._engine import answer, task
 from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
-from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, SessionExpired, StaleFence
+from holdfast.errors import (
+    Applied,
+    HoldfastError,
+    OutcomeUnknown,
+    Reason,
+    SessionExpired,
+    StaleFence,
+)
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -138,4 +145,6 @@ class Pending(Generic[Req, Res]):
 
 def _expired(session_id: int, error: HoldfastError) -> SessionExpired:
     message = f"session {session_id} has expired; the write was not applied; send it again"
-    return SessionExpired("SESSION_EXPIRED", message, {"session": str(session_id)}, error.header)
+    return SessionExpired(
+        Reason.SESSION_EXPIRED, message, {"session": str(session_id)}, error.header
+    )

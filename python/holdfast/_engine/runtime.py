@@ -25,6 +25,7 @@ from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import (
     Attempt,
     OtherCluster,
+    Reason,
     Refused,
     SessionExpired,
     SourceRemoved,
@@ -198,7 +199,7 @@ class Runtime:
             fence = getattr(request, "fence", None)
             if fence is None or not fence.changesource_id:
                 raise
-            if error.reason == "UNKNOWN_CHANGE_SOURCE":
+            if error.reason == Reason.UNKNOWN_CHANGE_SOURCE:
                 self.note_stale(fence.changesource_id, fence.token)
                 raise SourceRemoved(
                     error.reason, error.message, error.fields, error.header

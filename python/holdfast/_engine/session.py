@@ -38,7 +38,15 @@ from holdfast._engine.task import wait
 from holdfast._wire import calls
 from holdfast._wire.cluster_pb2 import KeepSessionRequest, OpenSessionRequest
 from holdfast._wire.common_pb2 import WriteContext
-from holdfast.errors import Header, HoldfastError, NotApplied, OtherCluster, Refused, Unavailable
+from holdfast.errors import (
+    Header,
+    HoldfastError,
+    NotApplied,
+    OtherCluster,
+    Reason,
+    Refused,
+    Unavailable,
+)
 
 if TYPE_CHECKING:
     from typing import Protocol
@@ -377,5 +385,5 @@ async def _open(reader: Reader, idle: float, deadline: Deadline) -> Session:
     opened = await reader.read(calls.OPEN_SESSION, request, deadline)
     if opened.session_id < _ID_MIN:
         message = "this node is too old; upgrade the nodes first"
-        raise Refused("OLD_RELEASE", message, None, Header.of(opened.header))
+        raise Refused(Reason.OLD_RELEASE, message, None, Header.of(opened.header))
     return Session(opened.session_id, opened.idle_ms / 1000, began, opened.header.cluster_id)

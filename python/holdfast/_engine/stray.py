@@ -8,7 +8,7 @@ or a master is refused only if it does not exist. Only a stray name costs that l
 from __future__ import annotations
 
 from holdfast._engine.credential import hide_tokens
-from holdfast.errors import BadRequest
+from holdfast.errors import BadRequest, Reason
 
 STRAY = "".join(map(chr, [*range(0x20), *range(0x7F, 0xA0), 0xFEFF]))
 """The control characters, and the byte order mark."""
@@ -33,4 +33,6 @@ def why_stray(name: str, characters: str = STRAY) -> str:
 
 def refusal(kind: str, name: str, characters: str = STRAY) -> BadRequest:
     """The error for a stray name. ``kind`` says what it names."""
-    return BadRequest("BAD_REQUEST", hide_tokens(f"{kind} {name!r} {why_stray(name, characters)}"))
+    return BadRequest(
+        Reason.BAD_REQUEST, hide_tokens(f"{kind} {name!r} {why_stray(name, characters)}")
+    )

@@ -19,15 +19,13 @@ import threading
 from typing import TYPE_CHECKING
 
 from holdfast._engine.credential import unusable
-from holdfast.errors import AccessDenied
+from holdfast.errors import AccessDenied, Reason
 
 if TYPE_CHECKING:
     import socket
 
     from holdfast._engine.credential import Credential
 
-UNTRUSTED = "UNTRUSTED"
-"""The reason of a call that was not sent because no node proved to belong to the cluster."""
 SERVER_NAME = "holdfast.internal"
 _RECORD_BYTES = 16 << 10
 """Largest payload of one record, in bytes (RFC 8446, 5.1)."""
@@ -96,7 +94,7 @@ class Tls:
             # The alert gives the node a reason for its log.
             with contextlib.suppress(OSError):
                 sock.send(self._out.read())
-            raise AccessDenied(UNTRUSTED, self._explain(error)) from None
+            raise AccessDenied(Reason.UNTRUSTED, self._explain(error)) from None
         return True
 
     def encrypt(self, data: bytes) -> bytes:

@@ -14,7 +14,7 @@ import json
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._engine import arguments
-from holdfast.errors import Refused
+from holdfast.errors import Reason, Refused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_OUTDATED = ("UNKNOWN_OBJECT", "OTHER_CLUSTER")
+_OUTDATED = (Reason.UNKNOWN_OBJECT, Reason.OTHER_CLUSTER)
 """The refusals of an id that no longer names the object. Such a call has changed nothing."""
 _ROUNDS_MAX = 4
 """Most attempts of a call. Each further one means that the object was removed yet again."""

@@ -34,7 +34,7 @@ from holdfast._engine.life import counted, pause
 from holdfast._engine.stream import Exchange
 from holdfast._wire import calls
 from holdfast._wire.masters_pb2 import AttachLeaseRequest, AttachLeaseResponse
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason
 
 if TYPE_CHECKING:
     from holdfast.lease import LeaseHolder
@@ -222,7 +222,7 @@ class _Link:
                 return False
             except HoldfastError as error:
                 log.debug("lease %d is no longer attached: %s", holder.lease.id, error)
-                return any(attempt.reason == "STOPPING" for attempt in error.attempts)
+                return any(attempt.reason == Reason.STOPPING for attempt in error.attempts)
             if answered is None or not self._unanswered:
                 return False
             holder.life.prove(self._unanswered.popleft() + counted(holder.grace))

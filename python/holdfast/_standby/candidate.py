@@ -24,7 +24,7 @@ from holdfast._standby import moves as _moves
 from holdfast._standby.rival import Rival
 from holdfast._standby.turn import Turn, notice_of
 from holdfast.changesources import ChangeSources
-from holdfast.errors import HoldfastError, LeaseHeld, Refused
+from holdfast.errors import HoldfastError, LeaseHeld, Reason, Refused
 from holdfast.instance import Instance
 from holdfast.lease import LeaseHolder
 from holdfast.masters import Masters
@@ -45,15 +45,15 @@ _REPORT_MAX = 0.1
 """How long the report of a cut-off may delay the release, in seconds. The deadline is near."""
 _PASSING = frozenset(
     {
-        "COMPACTED",
-        "LEASE_LOST",
-        "OTHER_CLUSTER",
-        "SESSION_EXPIRED",
-        "STALE_FENCE",
-        "STALE_SEQ",
-        "UNKNOWN_CHANGE_SOURCE",
-        "UNKNOWN_MASTER",
-        "UNKNOWN_SESSION",
+        Reason.COMPACTED,
+        Reason.LEASE_LOST,
+        Reason.OTHER_CLUSTER,
+        Reason.SESSION_EXPIRED,
+        Reason.STALE_FENCE,
+        Reason.STALE_SEQ,
+        Reason.UNKNOWN_CHANGE_SOURCE,
+        Reason.UNKNOWN_MASTER,
+        Reason.UNKNOWN_SESSION,
     }
 )
 """The refusals that an attempt with new ids and a new lease does not meet again."""
@@ -253,4 +253,4 @@ async def _refuse_other_claims(context: Context, master: str, source: int) -> No
             f"master {master} owns {', '.join(names)} without a lease, and a new lease would end"
             " that; release it, or use another name"
         )
-        raise Refused("LEASE_HELD", message)
+        raise Refused(Reason.LEASE_HELD, message)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from holdfast._engine import boottime, task
 from holdfast._lease.queue import progress_for
 from holdfast._wire import calls, changesources_pb2
-from holdfast.errors import LimitReached, Refused
+from holdfast.errors import LimitReached, Reason, Refused
 from holdfast.masters import Master, Masters
 from holdfast.watch import MasterFilter, Watch
 
@@ -67,7 +67,7 @@ class Rival:
                     f"the name {self._held.name} is in use, but not for {source_name};"
                     " give each change source its own master name"
                 )
-                raise Refused("LEASE_HELD", message)
+                raise Refused(Reason.LEASE_HELD, message)
             # A crash can leave a lease that never joined a queue, but nobody renews that one.
             times.add(found.last_active_unix_ms)
             left = due - boottime.now()

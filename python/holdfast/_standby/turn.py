@@ -25,7 +25,7 @@ from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
 from holdfast._standby import stop_schedule
 from holdfast._standby.moves import MoveListener
-from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown
+from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown, Reason
 from holdfast.state import State
 
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ class _TurnContext(Context):
 
     def check(self, applied: Applied = Applied.NO) -> None:
         if self.turn.cut.told:
-            raise ClaimEnded("STALE_FENCE", "the master's turn is over", applied=applied)
+            raise ClaimEnded(Reason.STALE_FENCE, "the master's turn is over", applied=applied)
 
     async def until_stopping(self, wait: task.Make[None]) -> None:
         if not self.is_stopping:

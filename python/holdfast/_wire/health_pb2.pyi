@@ -19,6 +19,25 @@ class MemberState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     MEMBER_STATE_SOUND: _ClassVar[MemberState]
     MEMBER_STATE_NOT_READY: _ClassVar[MemberState]
     MEMBER_STATE_SILENT: _ClassVar[MemberState]
+
+class AlarmKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ALARM_KIND_UNSPECIFIED: _ClassVar[AlarmKind]
+    ALARM_KIND_COPY_DAMAGED: _ClassVar[AlarmKind]
+    ALARM_KIND_DISK_LOW: _ClassVar[AlarmKind]
+    ALARM_KIND_DISK_UNREADABLE: _ClassVar[AlarmKind]
+    ALARM_KIND_DISK_SLOW: _ClassVar[AlarmKind]
+    ALARM_KIND_DISK_SILENT: _ClassVar[AlarmKind]
+    ALARM_KIND_DIVERGED: _ClassVar[AlarmKind]
+    ALARM_KIND_QUOTA_FULL: _ClassVar[AlarmKind]
+    ALARM_KIND_QUOTA_NEAR: _ClassVar[AlarmKind]
+
+class NotReadyKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    NOT_READY_KIND_UNSPECIFIED: _ClassVar[NotReadyKind]
+    NOT_READY_KIND_OTHER: _ClassVar[NotReadyKind]
+    NOT_READY_KIND_OVERDUE: _ClassVar[NotReadyKind]
+    NOT_READY_KIND_MOVED: _ClassVar[NotReadyKind]
 VERDICT_UNSPECIFIED: Verdict
 VERDICT_HEALTHY: Verdict
 VERDICT_DEGRADED: Verdict
@@ -27,6 +46,19 @@ MEMBER_STATE_UNSPECIFIED: MemberState
 MEMBER_STATE_SOUND: MemberState
 MEMBER_STATE_NOT_READY: MemberState
 MEMBER_STATE_SILENT: MemberState
+ALARM_KIND_UNSPECIFIED: AlarmKind
+ALARM_KIND_COPY_DAMAGED: AlarmKind
+ALARM_KIND_DISK_LOW: AlarmKind
+ALARM_KIND_DISK_UNREADABLE: AlarmKind
+ALARM_KIND_DISK_SLOW: AlarmKind
+ALARM_KIND_DISK_SILENT: AlarmKind
+ALARM_KIND_DIVERGED: AlarmKind
+ALARM_KIND_QUOTA_FULL: AlarmKind
+ALARM_KIND_QUOTA_NEAR: AlarmKind
+NOT_READY_KIND_UNSPECIFIED: NotReadyKind
+NOT_READY_KIND_OTHER: NotReadyKind
+NOT_READY_KIND_OVERDUE: NotReadyKind
+NOT_READY_KIND_MOVED: NotReadyKind
 
 class ClusterHealth(_message.Message):
     __slots__ = ("verdict", "can_lose", "leader_id", "term", "members", "broken_links")
@@ -71,7 +103,7 @@ class BrokenLink(_message.Message):
     def __init__(self, from_node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending", "body_bytes")
+    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending", "body_bytes", "alarm_kinds", "not_ready_kind")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +130,8 @@ class NodeReport(_message.Message):
     DISK_USED_BYTES_FIELD_NUMBER: _ClassVar[int]
     UPGRADE_PENDING_FIELD_NUMBER: _ClassVar[int]
     BODY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ALARM_KINDS_FIELD_NUMBER: _ClassVar[int]
+    NOT_READY_KIND_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     age_ms: int
     version: str
@@ -117,7 +151,9 @@ class NodeReport(_message.Message):
     disk_used_bytes: int
     upgrade_pending: bool
     body_bytes: int
-    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ..., body_bytes: _Optional[int] = ...) -> None: ...
+    alarm_kinds: _containers.RepeatedScalarFieldContainer[AlarmKind]
+    not_ready_kind: NotReadyKind
+    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ..., body_bytes: _Optional[int] = ..., alarm_kinds: _Optional[_Iterable[_Union[AlarmKind, str]]] = ..., not_ready_kind: _Optional[_Union[NotReadyKind, str]] = ...) -> None: ...
 
 class Link(_message.Message):
     __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error", "round_trip_min_us")

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from holdfast import errors
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, stm_pb2
+from holdfast.errors import Reason
 
 from .errors import BusyRetry, ClusterReplaced, CommitUncertain, ConcurrentUpdate
 from .key import Key, encode
@@ -103,11 +104,11 @@ class Plan:
         """Raises BadRequest if it is too large for the cluster."""
         sizes = [len(content.data) for content in self._writes.values() if content]
         largest = max(sizes, default=0)
-        _check("VALUE_TOO_LARGE", "a value", "bytes", largest, VALUE_BYTES_MAX)
+        _check(Reason.VALUE_TOO_LARGE, "a value", "bytes", largest, VALUE_BYTES_MAX)
         keys = len(self._comparisons.keys() | self._writes.keys())
-        _check("TRANSACTION_TOO_LARGE", "a transaction", "keys", keys, TRANSACTION_KEYS_MAX)
+        _check(Reason.TRANSACTION_TOO_LARGE, "a transaction", "keys", keys, TRANSACTION_KEYS_MAX)
         size = sum(map(len, self._comparisons)) + sum(map(len, self._writes)) + sum(sizes)
-        _check("TRANSACTION_TOO_LARGE", "a transaction", "bytes", size, TRANSACTION_BYTES_MAX)
+        _check(Reason.TRANSACTION_TOO_LARGE, "a transaction", "bytes", size, TRANSACTION_BYTES_MAX)
 
     def to_wire(self, namespace: str, fence: AnyFence | None = None) -> stm_pb2.CommitRequest:
         """The request, without its number."""

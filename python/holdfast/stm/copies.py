@@ -12,7 +12,7 @@ import enum
 from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import arguments
-from holdfast.errors import Applied, BadRequest, HoldfastError
+from holdfast.errors import Applied, BadRequest, HoldfastError, Reason
 
 from .commit import Plan
 from .errors import BusyRetry
@@ -284,5 +284,7 @@ def _fenced(store: Store, copies: Iterable[Value]) -> Store:
     if store._reader.fence is not None or not read_under:
         return store
     if len(read_under) > 1:
-        raise BadRequest("BAD_REQUEST", "a commit has one fence, and these copies have several")
+        raise BadRequest(
+            Reason.BAD_REQUEST, "a commit has one fence, and these copies have several"
+        )
     return store.with_fence(read_under[0])

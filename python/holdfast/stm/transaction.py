@@ -14,7 +14,7 @@ import enum
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from holdfast._engine import arguments
-from holdfast.errors import HoldfastError, OtherCluster
+from holdfast.errors import HoldfastError, OtherCluster, Reason
 
 from .commit import Plan
 from .copies import Writes
@@ -173,7 +173,7 @@ class Run:
         try:
             revision, found = self.reader.get(keys, remaining(self._deadline))
         except HoldfastError as error:
-            if error.reason == "TRANSACTION_TOO_LARGE":
+            if error.reason == Reason.TRANSACTION_TOO_LARGE:
                 return  # the values do not fit into one answer
             raise
         self._snapshot = self.oldest = revision

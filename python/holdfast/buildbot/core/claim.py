@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from holdfast.errors import Refused
+from holdfast.errors import Reason, Refused
 
 if TYPE_CHECKING:
     from holdfast.held_claim import HeldClaim
@@ -20,7 +20,7 @@ class ClaimLost(Refused):
 
     def __init__(self, source: str) -> None:
         message = f"this master no longer owns change source {source!r}"
-        super().__init__("CLAIM_LOST", message, {"source": source})
+        super().__init__(Reason.CLAIM_LOST, message, {"source": source})
 
 
 class Claim:

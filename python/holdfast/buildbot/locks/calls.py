@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from holdfast._engine import task
 from holdfast.buildbot.core.cluster import BRIEF_S, Cluster
 from holdfast.buildbot.core.notes import note
-from holdfast.errors import HoldfastError, Refused
+from holdfast.errors import HoldfastError, Reason, Refused
 from holdfast.lease import Loss
 from holdfast.locks import HeldLock, Locks, Request
 from holdfast.masters import Masters
@@ -83,7 +83,7 @@ class LockCluster(Cluster):
             try:
                 return await self._hold(counting)
             except Refused as refused:
-                if refused.reason != "OTHER_SLOTS":
+                if refused.reason != Reason.OTHER_SLOTS:
                     raise
                 why = refused
             # A busy lock might never be free to change its capacity, but an exclusive turn always

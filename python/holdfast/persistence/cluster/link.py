@@ -20,6 +20,7 @@ from holdfast.errors import (
     NotApplied,
     OtherCluster,
     OutcomeUnknown,
+    Reason,
     Refused,
     SessionExpired,
 )
@@ -115,9 +116,9 @@ class Link:
             )
             raise StoreRefused(name, error.reason, why) from error
         if isinstance(error, Refused):
-            if error.reason == "UNISSUED_ID" and "object_id" in error.fields:
+            if error.reason == Reason.UNISSUED_ID and "object_id" in error.fields:
                 raise UnissuedId(error.fields["object_id"], name) from error
-            if error.reason == "TLS_REQUIRED":
+            if error.reason == Reason.TLS_REQUIRED:
                 why = "the cluster is secured; write holdfast+tls:///NAMESPACE?credential=PATH"
                 raise StoreRefused(name, error.reason, why) from error
             raise StoreRefused(name, error.reason, error.message) from error
@@ -137,4 +138,4 @@ class Link:
 
 def is_worth_another(error: HoldfastError) -> bool:
     """Whether a stream broke or was read too slowly, so that another attempt can succeed."""
-    return not isinstance(error, Refused) or error.reason == "SLOW_READER"
+    return not isinstance(error, Refused) or error.reason == Reason.SLOW_READER

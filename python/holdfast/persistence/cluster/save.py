@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
-from holdfast.errors import HoldfastError, Refused
+from holdfast.errors import HoldfastError, Reason, Refused
 from holdfast.persistence.cluster.link import Link
 from holdfast.persistence.cluster.pieces import BYTES_MAX, OBJECTS_MAX
 from holdfast.persistence.cluster.upload import upload
@@ -94,6 +94,6 @@ def _save_large(link: Link, records: list[tuple[int, Record]]) -> None:
             return upload(link, records)
         except Refused as refusal:
             # The upload expired on the cluster, and none of its objects will be saved.
-            if refusal.reason != "UNKNOWN_UPLOAD":
+            if refusal.reason != Reason.UNKNOWN_UPLOAD:
                 raise
     return upload(link, records)

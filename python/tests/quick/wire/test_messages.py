@@ -16,7 +16,7 @@ import holdfast._wire as wire
 from holdfast._wire import common_pb2, stm_pb2
 from tests.support.scale import report
 
-NAMES = [module.name for module in pkgutil.iter_modules(wire.__path__) if module.name != "calls"]
+NAMES = [one.name for one in pkgutil.iter_modules(wire.__path__) if one.name.endswith("_pb2")]
 
 
 def test_protobuf_is_one_that_we_support() -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.separate.checkpoints.records import Unreadable, pack
-from holdfast.errors import LimitReached, Refused
+from holdfast.errors import LimitReached, Reason, Refused
 
 if TYPE_CHECKING:
     from holdfast.buildbot.separate.checkpoints.records import Record, Shelf
@@ -54,7 +54,7 @@ class Inbox:
             await self._shelf.delete(list(pieces), None)
             raise
         if self._seconds() > began + POST_S:
-            raise Refused("POST_TOO_SLOW", f"storing the push took more than {POST_S:g} s", {})
+            raise Refused(Reason.POST_TOO_SLOW, f"storing the push took more than {POST_S:g} s", {})
 
     async def check_room(self, text: str) -> None:
         """Raises ``LimitReached`` unless a push with this text fits twice into the quota.

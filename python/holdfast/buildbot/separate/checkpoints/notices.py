@@ -11,7 +11,7 @@ from twisted.internet import task
 from holdfast.buildbot.core.cluster import BRIEF_S
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.checkpoints.records import CLASS
-from holdfast.errors import HoldfastError, NotFound
+from holdfast.errors import HoldfastError, NotFound, Reason
 
 if TYPE_CHECKING:
     from holdfast.buildbot.core.cluster import Cluster
@@ -57,7 +57,7 @@ class Board:
     def _seen(self, key: str, value: bytes | None, _revision: int) -> None:
         self._notices.pop(key, None)
         if value is None:
-            raise NotFound("NOT_FOUND", "the object of the notices may have been removed", {})
+            raise NotFound(Reason.NOT_FOUND, "the object of the notices may have been removed", {})
         with contextlib.suppress(ValueError, TypeError):
             self._notices[key] = dict(json.loads(value))
         self._changed()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet import defer
 
 from holdfast._engine import task
-from holdfast.errors import LimitReached, NotFound
+from holdfast.errors import LimitReached, NotFound, Reason
 from holdfast.state import State
 from holdfast.twisted import deferred_of
 
@@ -105,7 +105,7 @@ def pack(name: str, content: dict[str, Any], **texts: str) -> dict[str, bytes]:
     text = joined({**fields, **texts}).encode()
     if len(text) > RECORD_BYTES_MAX:
         message = f"a record has {len(text):,} bytes; the limit is {RECORD_BYTES_MAX:,}"
-        raise LimitReached("RECORD_TOO_LARGE", message, {})
+        raise LimitReached(Reason.RECORD_TOO_LARGE, message, {})
     data = zlib.compress(text, 1)
     parts = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
     return {
