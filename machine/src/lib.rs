@@ -64,7 +64,7 @@ pub use base::rows::{Change, State};
 pub use base::thousands::grouped;
 pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
 pub use base::{Bytes, digest, level, limits, owners};
-pub use connectors::ownership::{changesources, locks, masters, moves};
+pub use connectors::ownership::{changesources, contests, locks, masters, moves};
 pub use connectors::values::creators;
 pub use connectors::values::edit::Edit;
 pub use connectors::*;

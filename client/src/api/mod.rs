@@ -5,6 +5,7 @@
 mod backups;
 mod change_sources;
 mod cluster;
+mod contests;
 mod fence;
 mod follow;
 mod instance;
@@ -19,6 +20,7 @@ mod watch;
 pub use backups::{Backup, BackupPart, Backups};
 pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed};
 pub use cluster::{Cluster, JoinRequest, Joined, Member, Members, NodeStatus, Role};
+pub use contests::{Contender, Contest};
 pub(crate) use fence::Carried;
 pub use fence::{AnyFence, Fence, LockFence};
 pub use follow::{Batch, Follower};

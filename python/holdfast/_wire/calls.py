@@ -52,6 +52,7 @@ from holdfast._wire import moves_pb2
 BEGIN_MOVE = Call("Moves", "BeginMove", moves_pb2.BeginMoveRequest, moves_pb2.BeginMoveResponse)
 GET_MOVE = Call("Moves", "GetMove", moves_pb2.GetMoveRequest, moves_pb2.GetMoveResponse)
 ANSWER_MOVES = Call("Moves", "AnswerMoves", moves_pb2.AnswerMovesRequest, moves_pb2.AnswerMovesResponse)
+LIST_CONTESTS = Call("Moves", "ListContests", moves_pb2.ListContestsRequest, moves_pb2.ListContestsResponse, by_itself=True)
 
 from holdfast._wire import objects_pb2
 LEASE_IDS = Call("Objects", "LeaseIds", objects_pb2.LeaseIdsRequest, objects_pb2.LeaseIdsResponse)

@@ -25,15 +25,15 @@ _sym_db = _symbol_database.Default()
 from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/moves.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"\x8d\x01\n\x10\x42\x65ginMoveRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x05 \x01(\x04\"^\n\x11\x42\x65ginMoveResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x12\n\x05token\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x08\n\x06_token\"\x85\x01\n\x0eGetMoveRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\r\n\x05token\x18\x05 \x01(\x04\"\x88\x01\n\x0fGetMoveResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12%\n\x05stage\x18\x02 \x01(\x0e\x32\x16.holdfast.v1.MoveStage\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x12\n\nhas_killed\x18\x04 \x01(\x08\"\xa1\x01\n\x12\x41nswerMovesRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\r\n\x05token\x18\x05 \x01(\x04\x12\x12\n\nhas_killed\x18\x06 \x01(\x08\"x\n\x13\x41nswerMovesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x1e\n\x11release_within_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_release_within_ms*\x85\x01\n\tMoveStage\x12\x1a\n\x16MOVE_STAGE_UNSPECIFIED\x10\x00\x12\x17\n\x13MOVE_STAGE_STOPPING\x10\x01\x12\x17\n\x13MOVE_STAGE_STARTING\x10\x02\x12\x13\n\x0fMOVE_STAGE_DONE\x10\x03\x12\x15\n\x11MOVE_STAGE_MISSED\x10\x04\x32\xeb\x01\n\x05Moves\x12J\n\tBeginMove\x12\x1d.holdfast.v1.BeginMoveRequest\x1a\x1e.holdfast.v1.BeginMoveResponse\x12\x44\n\x07GetMove\x12\x1b.holdfast.v1.GetMoveRequest\x1a\x1c.holdfast.v1.GetMoveResponse\x12P\n\x0b\x41nswerMoves\x12\x1f.holdfast.v1.AnswerMovesRequest\x1a .holdfast.v1.AnswerMovesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/moves.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"\x8d\x01\n\x10\x42\x65ginMoveRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x05 \x01(\x04\"^\n\x11\x42\x65ginMoveResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x12\n\x05token\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x08\n\x06_token\"\x85\x01\n\x0eGetMoveRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\r\n\x05token\x18\x05 \x01(\x04\"\x88\x01\n\x0fGetMoveResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12%\n\x05stage\x18\x02 \x01(\x0e\x32\x16.holdfast.v1.MoveStage\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x12\n\nhas_killed\x18\x04 \x01(\x08\"\xa1\x01\n\x12\x41nswerMovesRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\r\n\x05token\x18\x05 \x01(\x04\x12\x12\n\nhas_killed\x18\x06 \x01(\x08\"x\n\x13\x41nswerMovesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x1e\n\x11release_within_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_release_within_ms\"\x82\x01\n\x13ListContestsRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x1c\n\x0f\x63hangesource_id\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x12\n\x10_changesource_id\"k\n\x14ListContestsResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12&\n\x08\x63ontests\x18\x02 \x03(\x0b\x32\x14.holdfast.v1.Contest\"\xbe\x01\n\x07\x43ontest\x12\x17\n\x0f\x63hangesource_id\x18\x01 \x01(\x03\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\x04\x12%\n\x05owner\x18\x04 \x01(\x0b\x32\x16.holdfast.v1.Contender\x12\x14\n\x0cis_confirmed\x18\x05 \x01(\x08\x12\'\n\x07waiters\x18\x06 \x03(\x0b\x32\x16.holdfast.v1.Contender\x12\x17\n\x0ftarget_lease_id\x18\x07 \x01(\x04\"u\n\tContender\x12\x13\n\x0bmaster_name\x18\x01 \x01(\t\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\x12\x1a\n\x12lease_remaining_ms\x18\x04 \x01(\x04\x12\x15\n\ranswers_moves\x18\x05 \x01(\x08*\x85\x01\n\tMoveStage\x12\x1a\n\x16MOVE_STAGE_UNSPECIFIED\x10\x00\x12\x17\n\x13MOVE_STAGE_STOPPING\x10\x01\x12\x17\n\x13MOVE_STAGE_STARTING\x10\x02\x12\x13\n\x0fMOVE_STAGE_DONE\x10\x03\x12\x15\n\x11MOVE_STAGE_MISSED\x10\x04\x32\xc0\x02\n\x05Moves\x12J\n\tBeginMove\x12\x1d.holdfast.v1.BeginMoveRequest\x1a\x1e.holdfast.v1.BeginMoveResponse\x12\x44\n\x07GetMove\x12\x1b.holdfast.v1.GetMoveRequest\x1a\x1c.holdfast.v1.GetMoveResponse\x12P\n\x0b\x41nswerMoves\x12\x1f.holdfast.v1.AnswerMovesRequest\x1a .holdfast.v1.AnswerMovesResponse\x12S\n\x0cListContests\x12 .holdfast.v1.ListContestsRequest\x1a!.holdfast.v1.ListContestsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.moves_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_MOVESTAGE']._serialized_start=868
-  _globals['_MOVESTAGE']._serialized_end=1001
+  _globals['_MOVESTAGE']._serialized_start=1422
+  _globals['_MOVESTAGE']._serialized_end=1555
   _globals['_BEGINMOVEREQUEST']._serialized_start=67
   _globals['_BEGINMOVEREQUEST']._serialized_end=208
   _globals['_BEGINMOVERESPONSE']._serialized_start=210
@@ -46,6 +46,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ANSWERMOVESREQUEST']._serialized_end=743
   _globals['_ANSWERMOVESRESPONSE']._serialized_start=745
   _globals['_ANSWERMOVESRESPONSE']._serialized_end=865
-  _globals['_MOVES']._serialized_start=1004
-  _globals['_MOVES']._serialized_end=1239
+  _globals['_LISTCONTESTSREQUEST']._serialized_start=868
+  _globals['_LISTCONTESTSREQUEST']._serialized_end=998
+  _globals['_LISTCONTESTSRESPONSE']._serialized_start=1000
+  _globals['_LISTCONTESTSRESPONSE']._serialized_end=1107
+  _globals['_CONTEST']._serialized_start=1110
+  _globals['_CONTEST']._serialized_end=1300
+  _globals['_CONTENDER']._serialized_start=1302
+  _globals['_CONTENDER']._serialized_end=1419
+  _globals['_MOVES']._serialized_start=1558
+  _globals['_MOVES']._serialized_end=1878
 # @@protoc_insertion_point(module_scope)

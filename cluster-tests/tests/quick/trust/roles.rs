@@ -18,7 +18,7 @@ const OF_ALL: &str =
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 /// The read-only calls. `Commit` is among them because the test sends an empty commit, which writes nothing.
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource GetMove \
-    ListRemovedObjects ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
+    ListContests ListRemovedObjects ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \
     EditState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \

@@ -84,7 +84,7 @@ streams! {
 
 rules! { r:
     GetStateRequest, GetStateManyRequest, ListObjectsRequest, ListStateRequest, ExportRequest,
-    ListRemovedObjectsRequest, GetMoveRequest,
+    ListRemovedObjectsRequest, GetMoveRequest, ListContestsRequest,
     GetMasterRequest, ListMastersRequest, GetChangeSourceRequest, ListChangeSourcesRequest,
     GetLockRequest, ListLocksRequest, GetVariablesRequest, ListVariablesRequest,
     LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest

@@ -1,6 +1,7 @@
 //! The service `Moves`.
 
 use holdfast_machine::changesources::Fence;
+use holdfast_machine::contests::{self, Contender, Contest};
 use holdfast_machine::moves::{self, Command, Reply, Stage};
 use holdfast_proto::v1;
 
@@ -53,4 +54,39 @@ pub(super) async fn answer_moves(
     let (reply, header) = call.write(request.context, command).await?;
     let Reply::Answered(release_within_ms) = reply else { return Err(unexpected(reply)) };
     Ok(v1::AnswerMovesResponse { header, release_within_ms })
+}
+
+pub(super) async fn list_contests(
+    call: Call,
+    request: v1::ListContestsRequest,
+) -> Result<v1::ListContestsResponse> {
+    let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
+    let found = match request.changesource_id {
+        Some(id) => contests::get(&state, &namespace, id).map(Vec::from_iter),
+        None => contests::list(&state, &namespace),
+    };
+    let contests = call.node.checked(found)?.into_iter().map(contest).collect();
+    call.sized(v1::ListContestsResponse { header: call.header(&state), contests })
+}
+
+fn contest(contest: Contest) -> v1::Contest {
+    v1::Contest {
+        changesource_id: contest.changesource,
+        name: contest.name,
+        token: contest.token,
+        owner: Some(contender(contest.owner)),
+        is_confirmed: contest.is_confirmed,
+        waiters: contest.waiters.into_iter().map(contender).collect(),
+        target_lease_id: contest.target.unwrap_or(0),
+    }
+}
+
+fn contender(contender: Contender) -> v1::Contender {
+    v1::Contender {
+        master_name: contender.name,
+        lease_id: contender.lease.unwrap_or(0),
+        ttl_ms: contender.ttl_ms,
+        lease_remaining_ms: contender.remaining_ms,
+        answers_moves: contender.answers_moves,
+    }
 }
