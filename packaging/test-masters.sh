@@ -1,5 +1,5 @@
 #!/bin/sh
-# Follows docs/operating/masters.md, and runs two masters under its unit. test.sh calls this beside a running node.
+# Follows docs/operating/masters.md, and runs two masters and spread. test.sh calls this beside a running node.
 set -eu
 [ -f /packages/test.sh ] || { echo "run scripts/dev/test-deb, which makes a system for this" >&2 && exit 2; }
 
@@ -24,11 +24,14 @@ END
 chmod 755 /usr/local/bin/app
 cd "$(mktemp -d)"
 holdfast clients add app --namespace default
-cp /usr/share/holdfast/holdfast-master.service .
-sed 's/app-%H/other/' holdfast-master.service >/etc/systemd/system/other.service
+cp /usr/share/holdfast/holdfast-master.service /usr/share/holdfast/holdfast-spread.service .
+sed 's/app@%H/other/' holdfast-master.service >/etc/systemd/system/other.service
 # shellcheck disable=SC2016 # the backticks are Markdown
 sed -n '/^```sh/,/^```/{/^```/!p}' /packages/masters.md | sh -e
-systemd-analyze verify app.service
+systemd-analyze verify app.service holdfast-spread.service
+becomes 1 is_listed holdfast:spread:
+systemctl disable --now holdfast-spread
+becomes success show holdfast-spread Result
 becomes start cat /tmp/events
 systemctl start other
 becomes 1 is_listed other

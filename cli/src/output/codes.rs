@@ -111,6 +111,7 @@ codes! {
     LockTaken "lock-taken" No,
     InUse "in-use" No,
     NotWaiting "not-waiting" No,
+    NotMoved "not-moved" No,
     NoLocalCluster "no-local-cluster" No,
     NoSuchNode "no-such-node" No,
     NotRunning "not-running" No,

@@ -5,13 +5,14 @@
 //! Invariants:
 //! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
 //!   the current claim was made by hand (without a lease) and the queue is empty, the target can be any known master.
+//! - An owner with a live lease that cannot be asked to stop keeps its claim, unless `--wait` is 0.
 //! - The command releases the claim only if the claim still has the fence that the command read. So a master that got
 //!   the claim in the meantime keeps the claim.
 
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{ChangeSource, Master};
+use holdfast_client::{ChangeSource, Contest, Master};
 use tokio::time::{Instant, sleep};
 
 use super::claim::{claim_text, find, granted, release_line, say_granted};
@@ -25,7 +26,7 @@ use crate::words::nearest;
 /// How long a move without any stated time waits for the end of a silent owner's lease.
 const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest `--wait` that the cluster accepts.
-const MOVE_WAIT_MAX: Duration = Duration::from_hours(24);
+pub(super) const MOVE_WAIT_MAX: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
@@ -34,8 +35,8 @@ pub(crate) struct MoveArgs {
     /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
     master: String,
     /// How long the owner's command may take to stop before it is killed; added to --timeout. A bare number is seconds,
-    /// and 0 moves at once [default: half of --timeout; without that flag, an unreachable owner also gets the rest of
-    /// its lease, up to 60s]
+    /// and 0 moves at once, even from an owner that cannot be asked to stop [default: half of --timeout; without that
+    /// flag, an unreachable owner also gets the rest of its lease, up to 60s]
     #[arg(short, long, value_parser = parse_wait)]
     wait: Option<Duration>,
 }
@@ -72,6 +73,9 @@ pub(super) async fn run(
             mover.say_moved(fence, OldOwner::NotAsked, false);
             return Ok(());
         };
+        if args.wait != Some(Duration::ZERO) {
+            check_answers(connection, id, master).await?;
+        }
         if let (Some(owner), None, None) = (owner, args.wait, call.timeout) {
             mover.extension = owner.lease_remaining.min(LEASE_WAIT_MAX).saturating_sub(wait);
         }
@@ -84,6 +88,21 @@ pub(super) async fn run(
         }
         sleep(LOOK_AGAIN_AFTER).await;
     }
+}
+
+/// Refuses a move whose owner has a lease and would go on working. A node that does not say refuses nothing.
+async fn check_answers(connection: &Connection, source: i64, master: &str) -> Outcome<()> {
+    let read = connection.call(connection.client.change_sources().contests(Some(source))).await?;
+    let is_deaf = |it: &Contest| it.owner.lease.is_some() && !it.owner.answers_moves;
+    let Some(Contest { name, owner, .. }) = read.into_iter().flatten().find(is_deaf) else {
+        return Ok(());
+    };
+    let what = format!("{name} stays with {}, which cannot be asked to stop", owner.name);
+    let force = shell::command("changesource move", &[&name, master], &["--wait 0"]);
+    Err(Failure::new(Code::NotMoved, what)
+        .cause("it has a live lease and does not answer moves, so it would work on beside the new owner")
+        .help(format!("stop that master, or force the move: {force}"))
+        .field("owner", &owner.name))
 }
 
 /// The masters that wait for a change source, in the order in which they will get it.

@@ -1,4 +1,4 @@
-//! `holdfast changesource`: lists, claims, moves, groups and removes change sources.
+//! `holdfast changesource`: lists, claims, moves, spreads, groups and removes change sources.
 
 pub(super) mod claim;
 mod claim_args;
@@ -9,6 +9,7 @@ mod limits;
 mod list;
 mod move_progress;
 mod release;
+mod spread;
 pub(super) mod waiters;
 
 use clap::{Args, Subcommand};
@@ -62,6 +63,8 @@ pub(crate) enum ChangesourceVerb {
     Release(release::ReleaseArgs),
     /// Move a change source to a master that waits for it; otherwise exit 1
     Move(hand_over::MoveArgs),
+    /// Even out the change sources over the machines of masters named SOURCE@MACHINE, by planned moves
+    Spread(spread::SpreadArgs),
     /// Remove a change source; exit 1 if a live lease owns or awaits it
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
@@ -82,7 +85,11 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
     {
         return holder::run(&args.call, claim, operands, output).await;
     }
-    let connection = Connection::open(&args.call, output).await?;
+    // With a timeout, the connection does not require a node to listen yet.
+    let is_lasting = matches!(&args.verb, ChangesourceVerb::Spread(verb) if verb.watch);
+    let timeout = args.call.timeout.or(is_lasting.then(|| args.call.timeout()));
+    let connection = Connection::open(&CallArgs { timeout, ..args.call.clone() }, output).await?;
+    let mut exit = Exit::Done;
     let done = match &args.verb {
         ChangesourceVerb::List { master, owned, free, shared, read } => {
             let is_owned = (*owned || *free).then_some(*owned);
@@ -93,11 +100,14 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
         ChangesourceVerb::Claim(args) => claim(&connection, args, output).await,
         ChangesourceVerb::Release(args) => release::run(&connection, args, output).await,
         ChangesourceVerb::Move(verb) => hand_over::run(&connection, &args.call, verb, output).await,
+        ChangesourceVerb::Spread(verb) => {
+            spread::run(&connection, verb, output).await.map(|ended| exit = ended)
+        }
         ChangesourceVerb::Remove { name } => remove(&connection, name, output).await,
         ChangesourceVerb::Group { verb } => group::run(&connection, verb, output).await,
     };
     connection.close().await;
-    done.map(|()| Exit::Done)
+    done.map(|()| exit)
 }
 
 async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<()> {

@@ -64,7 +64,7 @@ impl Mover<'_> {
                 }
                 Ok(MoveStage::Stopping | MoveStage::Starting) | Err(_) => {}
             }
-            sleep((began.elapsed() / 10).clamp(LOOK_AGAIN_AFTER, LOOK_AGAIN_MAX)).await;
+            sleep(pause_since(began)).await;
         };
         // An owner can stop before the first look. If the history does not tell, the warning is the safe answer.
         if old == OldOwner::NotAsked
@@ -100,11 +100,7 @@ impl Mover<'_> {
     }
 
     pub(super) fn unknown(&self, cause: &str) -> Failure {
-        let what = format!(
-            "the move of {} to {} has begun, and its outcome is unknown",
-            self.name, self.master
-        );
-        Failure::new(Code::OutcomeUnknown, what).cause(cause).help(GOES_ON)
+        unknown(self.name, self.master, cause)
     }
 
     /// Reads the stage of the move, and ends the old claim if its time is over.
@@ -143,4 +139,15 @@ impl Mover<'_> {
             .cause("it has died, or cannot reach the cluster")
             .help("the next master takes over when that lease ends, or after another move")
     }
+}
+
+/// The pause before the next look at a move.
+pub(super) fn pause_since(began: Instant) -> Duration {
+    (began.elapsed() / 10).clamp(LOOK_AGAIN_AFTER, LOOK_AGAIN_MAX)
+}
+
+/// The error for a move that could not be followed to its end.
+pub(super) fn unknown(name: &str, master: &str, cause: &str) -> Failure {
+    let what = format!("the move of {name} to {master} has begun, and its outcome is unknown");
+    Failure::new(Code::OutcomeUnknown, what).cause(cause).help(GOES_ON)
 }

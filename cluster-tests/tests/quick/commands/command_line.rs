@@ -188,7 +188,7 @@ async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<(
 
     for to in ["m3", "m2", "m3", "m1", "m2", "m1"] {
         let from = owner().await?;
-        let moved = cluster.ok(&format!("changesource move git-main {to}"))?;
+        let moved = cluster.ok(&format!("changesource move git-main {to} --wait 0"))?;
         ensure!(moved.starts_with("moved  fence "), "{from} to {to}: {moved}");
         ensure!(owner().await? == to, "{from} to {to}: {} has it", owner().await?);
         // The old owner is queued again, and the others are still queued.

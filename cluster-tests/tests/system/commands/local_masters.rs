@@ -113,6 +113,18 @@ fn no_process_keeps_the_descriptors_of_its_caller() -> anyhow::Result<()> {
 }
 
 #[test]
+fn masters_with_machines_are_spread() -> anyhow::Result<()> {
+    let local = User::new()?;
+    local.ok("up -n 1 --base-port 0")?;
+    for (source, machine) in [("app", "one"), ("mail", "one"), ("app", "two"), ("mail", "two")] {
+        local.ok(&format!("local master add {source}@{machine} --source {source}"))?;
+    }
+    let moved = super::local_cluster::script(&local, "spread")?;
+    ensure!(moved.trim() == "moved app from app@one to app@two", "{moved}");
+    local.ok("local stop app@one").map(drop)
+}
+
+#[test]
 fn a_master_is_told_that_a_group_runs_one_command() -> anyhow::Result<()> {
     let local = User::new()?;
     local.ok("up -n 1 --base-port 0")?;

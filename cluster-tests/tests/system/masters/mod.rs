@@ -1,5 +1,6 @@
 //! Programs as masters: `holdfast changesource claim -- COMMAND`.
 
+mod old_node;
 mod pollers;
 mod servers;
 mod site;

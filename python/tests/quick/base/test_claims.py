@@ -284,7 +284,8 @@ def test_move_is_reported_and_final(cluster, client, operator, lease, rival, sou
     with lease.hold_claim(source) as held:
         held.on_lost(losses.put)
         wait_in_queue(operator, rival, source)
-        cluster.run("changesource", "move", "repo", "rival", "--namespace", client.namespace)
+        move = ["changesource", "move", "repo", "rival", "--wait=0"]
+        cluster.run(*move, "--namespace", client.namespace)
         assert losses.get(timeout=HANG) is Loss.ENDED
     rival.close()
     assert lease.hold_claim(source).is_live

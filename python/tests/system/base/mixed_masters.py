@@ -9,7 +9,7 @@ import contextlib
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -63,6 +63,48 @@ def http_example() -> str:
     return str(program)
 
 
+def command_of(
+    kind: str, source: str, name: str, ttl: float, step: float, steps: Path
+) -> list[str]:
+    """The command line of a master that logs its steps to the file ``steps``."""
+    work = [str(step), str(steps)]
+    if kind == "shell":
+        claim = ["changesource", "claim", source, f"--as={name}", f"--ttl={ttl:g}s"]
+        return [binary(), *claim, "--rejoin", "--", "sh", "-c", _SCRIPT, "sh", *work]
+    if kind == "http":
+        file = steps.with_name(f"{name}.mjs")
+        file.write_text(_http_master(ttl, step))
+        return ["node", str(file), source, name, str(steps)]
+    python = [sys.executable, str(Path(__file__).with_name("stepper.py")), kind]
+    program = [library_user(), "master"] if kind == "rust" else python
+    return [*program, source, name, str(ttl), *work]
+
+
+def lines_of(steps: Path) -> list[Line]:
+    rows = (line.split() for line in steps.read_text().split("\n")[:-1])
+    return [Line(word, name, int(token), float(time)) for word, name, token, time in rows]
+
+
+def hand_overs(lines: list[Line]) -> Iterator[tuple[Line, float]]:
+    """The last line of each turn, with the time until the first line of any later turn."""
+    for token in sorted({line.token for line in lines})[:-1]:
+        last = [line for line in lines if line.token == token][-1]
+        yield last, min(line.time for line in lines if line.token > token) - last.time
+
+
+def _http_master(ttl: float, step: float) -> str:
+    """The master of the HTTP guide, with other times, and logged steps."""
+    program = http_example()
+    for old, new in {
+        'ttl: "10s"': f'ttl: "{ttl:g}s"',
+        "sleep(500)": f"sleep({step * 1000})",
+        "await step(": "await loggedStep(",
+    }.items():
+        assert program.count(old) == 1, old
+        program = program.replace(old, new)
+    return program + _LOGGED_STEP
+
+
 class MixedMasters(contextlib.ExitStack):
     """The masters of a cluster whose nodes advertise no address that works."""
 
@@ -91,7 +133,8 @@ class MixedMasters(contextlib.ExitStack):
         if name == "http":
             environment.update(self._http_environment)
         with open(self._directory / f"{name}.log", "ab") as log:
-            process = subprocess.Popen(self._command(name), env=environment, stdout=log, stderr=log)
+            command = command_of(name, SOURCE, name, self.ttl, self.step, self._steps)
+            process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
         self.processes[name] = process
         self.callback(process.wait, HANG)
         self.callback(process.kill)
@@ -100,8 +143,7 @@ class MixedMasters(contextlib.ExitStack):
         return (self._directory / f"{name}.log").read_text()
 
     def lines(self) -> list[Line]:
-        rows = (line.split() for line in self._steps.read_text().split("\n")[:-1])
-        return [Line(word, name, int(token), float(time)) for word, name, token, time in rows]
+        return lines_of(self._steps)
 
     def newest(self) -> Line:
         """The last line of the latest turn."""
@@ -134,31 +176,6 @@ class MixedMasters(contextlib.ExitStack):
             return condition()
 
         return wait_until(check, lambda: "\n".join([what, *map(self.output, self.processes)]))
-
-    def _command(self, name: str) -> list[str]:
-        work = [str(self.step), str(self._steps)]
-        if name == "shell":
-            claim = ["changesource", "claim", SOURCE, "--as=shell", f"--ttl={self.ttl:g}s"]
-            return [binary(), *claim, "--rejoin", "--", "sh", "-c", _SCRIPT, "sh", *work]
-        if name == "http":
-            return ["node", str(self._write_http_master()), SOURCE, name, str(self._steps)]
-        python = [sys.executable, str(Path(__file__).with_name("stepper.py")), name]
-        program = [library_user(), "master"] if name == "rust" else python
-        return [*program, SOURCE, name, str(self.ttl), *work]
-
-    def _write_http_master(self) -> Path:
-        """Writes the master of the HTTP guide, with the times of this test, and logged steps."""
-        program = http_example()
-        for old, new in {
-            'ttl: "10s"': f'ttl: "{self.ttl:g}s"',
-            "sleep(500)": f"sleep({self.step * 1000})",
-            "await step(": "await loggedStep(",
-        }.items():
-            assert program.count(old) == 1, old
-            program = program.replace(old, new)
-        file = self._directory / "master.mjs"
-        file.write_text(program + _LOGGED_STEP)
-        return file
 
     def _prepare_http(self) -> dict[str, str]:
         """Returns the environment of the HTTP master. In a secured cluster, adds its credential."""

@@ -19,7 +19,7 @@ from tests.support.hidden import HiddenCluster
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, STALL, bound, is_timed, report, scale, summary
 from tests.support.secured import SecuredCluster
-from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters, http_example
+from tests.system.base.mixed_masters import KINDS, SOURCE, MixedMasters, hand_overs, http_example
 
 TTL, STEP = scale((10.0, 1.5), (5.0, 0.3))
 
@@ -101,13 +101,6 @@ class Events:
         delay = self.masters.turn_after(token).time - began
         self.delays[event].append(delay)
         assert delay < bound(seconds), event
-
-
-def hand_overs(lines):
-    """The last line of each turn, with the time until the first line of any later turn."""
-    for token in sorted({line.token for line in lines})[:-1]:
-        last = [line for line in lines if line.token == token][-1]
-        yield last, min(line.time for line in lines if line.token > token) - last.time
 
 
 @pytest.mark.parametrize(

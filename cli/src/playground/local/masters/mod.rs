@@ -25,7 +25,7 @@ const FORGET_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) enum MasterVerb {
     /// Start a master that runs a command while it owns a change source
     Add {
-        /// Name of the master
+        /// Name of the master; for changesource spread, SOURCE@MACHINE
         #[arg(value_parser = parse_name)]
         master: String,
         /// The change source that it competes for
@@ -185,7 +185,8 @@ fn parse_name(text: &str) -> Result<String, String> {
     if text.parse::<NodeRef>().is_ok() {
         return Err("that is the name of a node".to_owned());
     }
-    text.parse::<LocalName>().map(|name| name.to_string())
+    // The name may also have a machine, as in app@ci-1.
+    text.replace('@', "-").parse::<LocalName>().map(|_| text.to_owned())
 }
 
 fn parse_source(text: &str) -> Result<String, &'static str> {

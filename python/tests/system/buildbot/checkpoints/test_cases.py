@@ -270,7 +270,8 @@ def test_hung_poll_moves_nothing_and_a_replaced_master_that_hangs_exits(new_rig)
     rig.wait_ended("parent", "triggered")
     rig.wait(lambda: a.log().count("a poll begins") > 1, "the poll is cancelled and repeated")
     assert "no longer active" not in a.log()
-    rig.cluster.run("changesource", "move", "holdfast:active", "b", "--namespace", rig.namespace)
+    move = ["changesource", "move", "holdfast:active", "b", "--wait=0"]
+    rig.cluster.run(*move, "--namespace", rig.namespace)
     a.wait_stopped()
     assert a.process.returncode == 75
     b.wait_role("active").ask("master.scheduler_manager.namedServices['later']._actuate()")

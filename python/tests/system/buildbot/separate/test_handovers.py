@@ -55,7 +55,7 @@ def test_move_while_the_owner_is_cut_off_within_its_lease(both, cluster, reposit
     (owner.path / CUT).touch()
     try:
         name = heir.ask("return master.name")
-        cluster.run("changesource", "move", "git", name, "--namespace", NAMESPACE)
+        cluster.run("changesource", "move", "git", name, "--wait=0", "--namespace", NAMESPACE)
         # The owner's watches have ended, so that no event tells it of the move.
         owner.wait_log("requests to poll are not passed between masters")
         assert owner.ask(LAYOUT + "await layout._cluster.get_value(1, 'a')")[0] == "Unavailable"

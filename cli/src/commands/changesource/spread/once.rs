@@ -1,0 +1,226 @@
+//! A single run: evens out the machines, drains one, or resumes one.
+//!
+//! Invariant: a run tries each change source at most once, so it ends even if sources come back.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use holdfast_client::Contest;
+use tokio::time::{Instant, sleep};
+
+use super::report::Report;
+use super::situation::{Situation, destination, machine, obstacle, old_node};
+use super::step::{self, Ending, Step};
+use super::{SpreadArgs, drains};
+use crate::cluster::Connection;
+use crate::commands::changesource::move_progress::{GOES_ON, unknown};
+use crate::output::{Code, Failure, Outcome, Output, Progress, shell};
+use crate::system::noting_interruption;
+use crate::words::counted;
+
+/// How often a drain looks whether another mover has finished.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+struct Run<'a> {
+    connection: &'a Connection,
+    args: &'a SpreadArgs,
+    output: Output,
+    report: Report,
+    /// The change sources whose move this run has tried.
+    tried: BTreeSet<i64>,
+    /// The names of those whose move it has begun, and not seen finish.
+    unfinished: Vec<String>,
+}
+
+pub(super) async fn run(connection: &Connection, args: &SpreadArgs, output: Output) -> Outcome<()> {
+    let (report, tried) = (Report::new(args, output), BTreeSet::new());
+    let mut run = Run { connection, args, output, report, tried, unfinished: Vec::new() };
+    let mut situation = run.prepare().await?;
+    if args.resume.is_some() {
+        run.report.finish(Some(&situation));
+        return Ok(());
+    }
+    run.report.left_alone(&situation);
+    let made = if args.dry_run {
+        run.print_plan(&mut situation);
+        Ok(())
+    } else {
+        let stays = "a move that has begun goes on, and a drain stays";
+        noting_interruption(output, stays, run.make_all(&mut situation)).await
+    };
+    let last = made.is_ok().then_some(&situation);
+    let verdict = made.and_then(|()| run.verdict(&situation));
+    run.report.finish(last);
+    verdict
+}
+
+impl Run<'_> {
+    /// Begins or ends a drain, and returns the situation after that.
+    async fn prepare(&mut self) -> Outcome<Situation> {
+        let (connection, args) = (self.connection, self.args);
+        let mut situation = self.read(None).await?;
+        if let Some(name) = &args.resume {
+            self.check_known(name, &situation).await?;
+            situation.drained.remove(name);
+            self.output.note(
+                &match connection.call(drains::end(&connection.client, name)).await? {
+                    true => {
+                        format!("resumed {name}; the next spread may move change sources there")
+                    }
+                    false => format!("{name} was not drained"),
+                },
+            );
+        } else if let Some(name) = &args.drain {
+            self.check_known(name, &situation).await?;
+            if !args.dry_run {
+                connection.call(drains::begin(&connection.client, name)).await?;
+                // A move to the machine may have begun since the first read.
+                situation = self.read(None).await?;
+            }
+        }
+        self.report.drained(&situation.drained);
+        let is_plain = args.resume.is_none() && args.drain.is_none();
+        if is_plain && situation.loads().is_empty() { Err(no_machines()) } else { Ok(situation) }
+    }
+
+    /// Refuses a misspelt name. A machine whose masters have stopped is known.
+    async fn check_known(&self, name: &str, situation: &Situation) -> Outcome<()> {
+        let masters = self.connection.call(self.connection.client.masters().list()).await?;
+        let known: BTreeSet<&str> = masters.iter().filter_map(|it| machine(&it.name)).collect();
+        if known.contains(name) || situation.drained.contains(name) {
+            return Ok(());
+        }
+        if known.is_empty() {
+            return Err(no_machines());
+        }
+        Err(Failure::new(Code::Absent, format!("no master has the machine {name} in its name"))
+            .help(format!("name one of these: {}", Vec::from_iter(known).join(", "))))
+    }
+
+    fn plan(&self, situation: &Situation) -> Vec<Step> {
+        situation.plan(|contest, _| {
+            let is_meant = self.args.drain.is_none() || self.is_to_leave(contest);
+            is_meant && !self.tried.contains(&contest.change_source)
+        })
+    }
+
+    fn print_plan(&mut self, situation: &mut Situation) {
+        situation.drained.extend(self.args.drain.clone());
+        for step in self.plan(situation) {
+            self.report.planned(&step);
+            self.tried.insert(step.change_source);
+        }
+    }
+
+    /// Leaves the latest read in `situation`.
+    async fn make_all(&mut self, situation: &mut Situation) -> Outcome<()> {
+        let mut idle_since = Instant::now();
+        loop {
+            let steps = self.plan(situation);
+            if steps.is_empty() {
+                if !self.awaits_others(situation) || idle_since.elapsed() >= self.args.wait {
+                    return Ok(());
+                }
+                sleep(LOOK_EVERY).await;
+            }
+            for step in steps {
+                // The rest of the plan may depend on this step, so plan again.
+                if !self.make(&step).await? {
+                    break;
+                }
+                idle_since = Instant::now();
+            }
+            *situation = self.read(None).await?;
+            self.report.left_alone(situation);
+        }
+    }
+
+    /// Returns false if the step is out of date, or the change source did not go to its target.
+    async fn make(&mut self, step: &Step) -> Outcome<bool> {
+        let (connection, wait) = (self.connection, self.args.wait);
+        if !self.read(Some(step.change_source)).await?.allows(step) {
+            return Ok(false);
+        }
+        let Some(begun) = connection.call(step.begin(&connection.client, wait)).await? else {
+            return Ok(false);
+        };
+        self.tried.insert(step.change_source);
+        let progress =
+            Progress::start(self.output, format!("waiting for {} to take over", step.target));
+        let ending = step::follow(&begun, wait).await;
+        drop(progress);
+        let ending = ending.map_err(|it| unknown(&step.name, &step.target, &it.to_string()))?;
+        self.report.ended(step, ending);
+        if !matches!(ending, Ending::Moved { .. }) {
+            self.unfinished.push(step.name.clone());
+        }
+        Ok(ending != Ending::Missed)
+    }
+
+    /// Whether a source of the machine to drain is changing hands, other than by an overdue move of this run.
+    fn awaits_others(&self, situation: &Situation) -> bool {
+        let mut staying = situation.contests.iter().filter(|it| self.is_to_leave(it));
+        staying.any(|it| is_changing(it) && !self.unfinished.contains(&it.name))
+    }
+
+    /// Whether the machine of `--drain` has this change source, or is about to get it.
+    fn is_to_leave(&self, contest: &Contest) -> bool {
+        let drain = self.args.drain.as_deref();
+        drain.is_some() && [machine(&contest.owner.name), destination(contest)].contains(&drain)
+    }
+
+    fn verdict(&self, situation: &Situation) -> Outcome<()> {
+        let is_planned = |it: &Contest| self.args.dry_run && self.tried.contains(&it.change_source);
+        let staying = situation.contests.iter().filter(|it| !is_planned(it));
+        let Some(name) = &self.args.drain else {
+            let is_drained = |machine: &str| situation.drained.contains(machine);
+            for contest in staying.filter(|it| machine(&it.owner.name).is_some_and(is_drained)) {
+                self.output.note(&why_it_stays(situation, contest));
+            }
+            if self.unfinished.is_empty() {
+                return Ok(());
+            }
+            let what = format!("not all moves have finished: {}", self.unfinished.join(", "));
+            return Err(Failure::new(Code::NotMoved, what).help(GOES_ON));
+        };
+        let staying: Vec<&Contest> = staying.filter(|it| self.is_to_leave(it)).collect();
+        if staying.is_empty() {
+            return Ok(());
+        }
+        let what = format!("{name} keeps {}", counted(staying.len(), "change source"));
+        let option = shell::option("--drain", name);
+        let again = shell::command("changesource spread", &[], &[&option]);
+        let failure = Failure::new(Code::NotMoved, what)
+            .help(format!("stop these owners, or mend the causes and repeat: {again}"));
+        Err(staying
+            .iter()
+            .fold(failure, |failure, it| failure.and_cause(why_it_stays(situation, it))))
+    }
+
+    async fn read(&self, only: Option<i64>) -> Outcome<Situation> {
+        self.connection
+            .call(Situation::read(&self.connection.client, only))
+            .await?
+            .ok_or_else(old_node)
+    }
+}
+
+/// Whether the owner is stopping for a move, or has not taken over yet.
+fn is_changing(contest: &Contest) -> bool {
+    contest.target.is_some() || (contest.owner.answers_moves && !contest.is_confirmed)
+}
+
+fn why_it_stays(situation: &Situation, contest: &Contest) -> String {
+    let why = match obstacle(contest) {
+        Some(master) => format!("{} cannot be asked to stop", master.name),
+        None if is_changing(contest) => "its hand-over has not finished".to_owned(),
+        None if situation.targets(contest).next().is_some() => "its move has failed".to_owned(),
+        None => "it has no live standby on another machine that is not drained".to_owned(),
+    };
+    format!("{} stays with {}: {why}", contest.name, contest.owner.name)
+}
+
+fn no_machines() -> Failure {
+    Failure::new(Code::Absent, "no change source has an owner named SOURCE@MACHINE")
+        .help("name the masters like this: holdfast changesource claim app --as app@ci-1 --rejoin -- COMMAND")
+}

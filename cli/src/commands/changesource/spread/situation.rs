@@ -1,0 +1,107 @@
+//! What one look at the cluster shows, and which moves it allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_client::{Client, Contender, Contest, Error};
+
+use super::drains;
+use super::plan::{Source, plan};
+use super::step::Step;
+use crate::output::{Code, Failure};
+
+/// The owned change sources, with each group as one, and the drained machines.
+#[derive(Debug, Default)]
+pub(super) struct Situation {
+    pub(super) contests: Vec<Contest>,
+    pub(super) drained: BTreeSet<String>,
+}
+
+impl Situation {
+    /// Reads one change source, or all. Returns `None` if the node does not say which masters answer moves.
+    pub(super) async fn read(client: &Client, only: Option<i64>) -> Result<Option<Self>, Error> {
+        let Some(contests) = client.change_sources().contests(only).await? else { return Ok(None) };
+        Ok(Some(Situation { contests, drained: drains::read(client).await? }))
+    }
+
+    /// The fewest moves that even out the machines, among those that `is_wanted` accepts. Moves off drained machines
+    /// come first.
+    pub(super) fn plan(&self, is_wanted: impl Fn(&Contest, &Contender) -> bool) -> Vec<Step> {
+        let (mut sources, mut choices) = (Vec::new(), Vec::new());
+        for contest in &self.contests {
+            let Some(here) = destination(contest) else { continue };
+            let targets: Vec<_> =
+                self.targets(contest).filter(|(_, target)| is_wanted(contest, target)).collect();
+            sources.push(Source {
+                machine: Some(here).filter(|it| !self.drained.contains(*it)),
+                standbys: targets.iter().map(|(machine, _)| *machine).collect(),
+            });
+            choices.push((contest, targets));
+        }
+        let mut moves = plan(&sources);
+        moves.sort_by_key(|(index, _)| sources[*index].machine.is_some());
+        let step = |(index, to): (usize, &str)| {
+            let (contest, targets) = &choices[index];
+            Step::new(contest, targets.iter().find(|(machine, _)| *machine == to)?.1)
+        };
+        moves.into_iter().filter_map(step).collect()
+    }
+
+    /// Whether a step from an earlier situation can still be made.
+    pub(super) fn allows(&self, step: &Step) -> bool {
+        let same = self.contests.iter().filter(|contest| contest.token == step.token);
+        same.flat_map(|it| self.targets(it)).any(|(_, target)| target.lease == Some(step.lease))
+    }
+
+    /// The standbys to which a change source may move now, each with its machine.
+    pub(super) fn targets<'a>(
+        &self,
+        contest: &'a Contest,
+    ) -> impl Iterator<Item = (&'a str, &'a Contender)> {
+        let is_movable =
+            contest.is_confirmed && contest.target.is_none() && obstacle(contest).is_none();
+        let waiters = if is_movable { &contest.waiters[..] } else { &[] };
+        // A live master renews its lease before half of it is over.
+        let alive = waiters.iter().filter(|it| it.lease_remaining >= it.ttl / 2);
+        let here = machine(&contest.owner.name);
+        alive
+            .filter_map(|waiter| Some((machine(&waiter.name)?, waiter)))
+            .filter(move |(there, _)| Some(*there) != here && !self.drained.contains(*there))
+    }
+
+    /// How many change sources each machine owns.
+    pub(super) fn loads(&self) -> BTreeMap<&str, usize> {
+        let mut loads = BTreeMap::new();
+        for contest in &self.contests {
+            let Some(here) = machine(&contest.owner.name) else { continue };
+            *loads.entry(here).or_default() += 1;
+            for there in contest.waiters.iter().filter_map(|it| machine(&it.name)) {
+                loads.entry(there).or_default();
+            }
+        }
+        loads
+    }
+}
+
+/// The machine in a master's name.
+pub(super) fn machine(master: &str) -> Option<&str> {
+    Some(master.rsplit_once('@')?.1).filter(|machine| !machine.is_empty())
+}
+
+/// The owner's machine, or the target's during a move, which cannot be taken back.
+pub(super) fn destination(contest: &Contest) -> Option<&str> {
+    let target = contest.waiters.iter().find(|waiter| waiter.lease == contest.target);
+    machine(&target.unwrap_or(&contest.owner).name)
+}
+
+/// A master that a move could find working, and unable to stop. Waiters count, because the owner may die after a read.
+/// A master that arrives later is behind the target in the queue.
+pub(super) fn obstacle(contest: &Contest) -> Option<&Contender> {
+    std::iter::once(&contest.owner).chain(&contest.waiters).find(|it| !it.answers_moves)
+}
+
+/// The error for a node without the read.
+pub(super) fn old_node() -> Failure {
+    Failure::new(Code::OldRelease, "a node does not say which masters answer moves")
+        .cause("its release is older than this command's, and a move could be forced there")
+        .help("upgrade all nodes, then repeat")
+}
