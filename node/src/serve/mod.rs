@@ -123,12 +123,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         tracing::info!("joined as n{id}; start the node with holdfast serve --client-addr {addr}");
         return Ok(());
     }
-    if !config.unsafe_no_sync {
-        let path = config.data_dir.clone();
-        runtime::blocking(move || sync::prove(&path)).await?;
-    } else {
-        tracing::warn!("syncs are switched off: a power cut loses acknowledged writes");
-    }
+    prove_syncs(&config).await?;
     let clients = servers.threads.spawner();
     let running = tokio::select! {
         running = Running::start(config, budget, dir, &identity, &gate, stop_reason, clients) => running?,
@@ -173,6 +168,16 @@ fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<Data
     dir.make_private();
     fork::check_outdated(&dir, config.moved)?;
     Ok(dir)
+}
+
+async fn prove_syncs(config: &Config) -> Result<(), ServeError> {
+    if config.unsafe_no_sync {
+        tracing::warn!("syncs are switched off: a power cut loses acknowledged writes");
+        return Ok(());
+    }
+    let path = config.data_dir.clone();
+    runtime::blocking(move || sync::prove(&path)).await?;
+    Ok(())
 }
 
 /// A node with everything it owns.
@@ -232,7 +237,7 @@ impl Running {
         gate.open(&node);
         // During startup, a peer may have reported that this node has lost data.
         if let Some(lost) = dir.forgot() {
-            node.has_forgotten(lost);
+            node.stop_for_lost_data(lost);
         }
         node.tasks.spawn(disk_watch::watch(Arc::clone(&node)));
         crate::grpc::peer::repair::start(&node);
