@@ -121,15 +121,15 @@ impl Instance {
             if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 return Ok(Instance { origin: Origin::Unlocked, ..Instance::random() });
             }
-            let place = Place::of(&file, machine).map_err(|e| failed("look at", path, e))?;
+            let file_id = FileId::of(&file, machine).map_err(|e| failed("look at", path, e))?;
             // Another program may have replaced the file after we opened it and before we locked it.
-            if !place.is_at(path) {
+            if !file_id.is_at(path) {
                 continue;
             }
             let origin = match read(&file).map_err(|e| failed("read", path, e))? {
                 Found::Nothing => Origin::Created,
                 Found::Damaged => Origin::Damaged,
-                Found::Secret(found, _) if found != place => Origin::Copied,
+                Found::Secret(found, _) if found != file_id => Origin::Copied,
                 Found::Secret(_, secret) => {
                     let file = Some(Arc::new(file));
                     return Ok(Instance { secret, origin: Origin::Kept, _file: file });
@@ -154,16 +154,16 @@ impl fmt::Debug for Instance {
 
 /// The identity of a file. A copy of the file has a different identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct FileId {
     machine: String,
     device: u64,
     inode: u64,
 }
 
-impl Place {
-    fn of(file: &File, machine: &str) -> io::Result<Place> {
+impl FileId {
+    fn of(file: &File, machine: &str) -> io::Result<FileId> {
         let metadata = file.metadata()?;
-        Ok(Place { machine: machine.to_owned(), device: metadata.dev(), inode: metadata.ino() })
+        Ok(FileId { machine: machine.to_owned(), device: metadata.dev(), inode: metadata.ino() })
     }
 
     fn is_at(&self, path: &Path) -> bool {
@@ -175,7 +175,7 @@ impl Place {
 enum Found {
     Nothing,
     Damaged,
-    Secret(Place, [u8; SECRET_BYTES]),
+    Secret(FileId, [u8; SECRET_BYTES]),
 }
 
 fn read(file: &File) -> io::Result<Found> {
@@ -187,9 +187,9 @@ fn read(file: &File) -> io::Result<Found> {
     Ok(std::str::from_utf8(&bytes).ok().and_then(parse).unwrap_or(Found::Damaged))
 }
 
-fn format(place: &Place, secret: &[u8; SECRET_BYTES]) -> String {
+fn format(file_id: &FileId, secret: &[u8; SECRET_BYTES]) -> String {
     let secret: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    let Place { machine, device, inode } = place;
+    let FileId { machine, device, inode } = file_id;
     let body =
         format!("{MAGIC}\nmachine {machine}\ndevice {device}\ninode {inode}\nsecret {secret}\n");
     let checksum = crc32fast::hash(body.as_bytes());
@@ -203,7 +203,7 @@ fn parse(text: &str) -> Option<Found> {
         return None;
     }
     let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
-    let place = Place {
+    let file_id = FileId {
         machine: field("machine")?.to_owned(),
         device: field("device")?.parse().ok()?,
         inode: field("inode")?.parse().ok()?,
@@ -216,7 +216,7 @@ fn parse(text: &str) -> Option<Found> {
     for (i, byte) in secret.iter_mut().enumerate() {
         *byte = u8::from_str_radix(&digits[2 * i..2 * i + 2], 16).ok()?;
     }
-    (format(&place, &secret) == text).then_some(Found::Secret(place, secret))
+    (format(&file_id, &secret) == text).then_some(Found::Secret(file_id, secret))
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
@@ -257,8 +257,8 @@ fn write_aside(aside: &Path, machine: &str, secret: &[u8; 32]) -> io::Result<Fil
     let mut file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(aside)?;
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-    let place = Place::of(&file, machine)?;
-    file.write_all(format(&place, secret).as_bytes())?;
+    let file_id = FileId::of(&file, machine)?;
+    file.write_all(format(&file_id, secret).as_bytes())?;
     file.sync_all()?;
     Ok(file)
 }

@@ -42,9 +42,9 @@ pub(crate) struct KeyQueue {
     places: Mutex<HashMap<Name, Arc<RwLock<()>>>>,
 }
 
-/// The locks held by one transaction. Dropping the `Turn` releases the locks.
+/// The locks held by one transaction. Dropping the `HeldKeys` releases the locks.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct HeldKeys {
     queue: Arc<KeyQueue>,
     held: Vec<(Name, Touch, Guard)>,
     /// Whether the transaction had to wait for any of the locks.
@@ -63,24 +63,24 @@ impl KeyQueue {
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
         footprint: &Footprint,
-    ) -> Option<Turn> {
-        let mut turn = Turn { queue: self.clone(), held: Vec::new(), has_waited: false };
+    ) -> Option<HeldKeys> {
+        let mut held_keys = HeldKeys { queue: self.clone(), held: Vec::new(), has_waited: false };
         let taking = async {
             for (key, touch) in footprint {
                 let name = (namespace.clone(), key.clone());
-                let held = match turn.queue.take_now(&name, *touch) {
+                let held = match held_keys.queue.take_now(&name, *touch) {
                     Ok(held) => held,
                     Err(place) => {
-                        turn.has_waited = true;
+                        held_keys.has_waited = true;
                         match touch {
                             Touch::Reads => Guard::Shared { _guard: place.read_owned().await },
                             Touch::Writes => Guard::Alone { _guard: place.write_owned().await },
                         }
                     }
                 };
-                turn.held.push((name, *touch, held));
+                held_keys.held.push((name, *touch, held));
             }
-            turn
+            held_keys
         };
         tokio::time::timeout(WAIT_MAX, taking).await.ok()
     }
@@ -90,7 +90,7 @@ impl KeyQueue {
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
         key: &Key,
-    ) -> Option<Turn> {
+    ) -> Option<HeldKeys> {
         let place = locked(&self.places).get(&(namespace.clone(), key.clone())).cloned();
         if place.is_none_or(|place| place.try_read().is_ok()) {
             return None;
@@ -110,7 +110,7 @@ impl KeyQueue {
     }
 }
 
-impl Turn {
+impl HeldKeys {
     /// Whether all locks that `footprint` needs are held.
     pub(crate) fn covers(&self, footprint: &Footprint) -> bool {
         footprint.iter().all(|(key, touch)| {
@@ -121,7 +121,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for HeldKeys {
     fn drop(&mut self) {
         let names: Vec<Name> = self.held.drain(..).map(|(name, ..)| name).collect();
         let mut places = locked(&self.queue.places);
@@ -142,7 +142,7 @@ mod tests {
         touches.iter().map(|(n, touch)| (Key::from([*n]), *touch)).collect()
     }
 
-    async fn take(queue: &Arc<KeyQueue>, touches: &[(u8, Touch)]) -> Option<Turn> {
+    async fn take(queue: &Arc<KeyQueue>, touches: &[(u8, Touch)]) -> Option<HeldKeys> {
         queue.take(&Arc::from("default"), &footprint(touches)).await
     }
 
@@ -182,14 +182,14 @@ mod tests {
         let mut joining = Box::pin(queue.join(&namespace, &key));
         assert!(futures::poll!(&mut joining).is_pending());
         drop(writer);
-        let turn = joining.await.expect("its turn");
-        assert!(turn.covers(&footprint(&[(1, Touch::Writes)])));
-        drop(turn);
+        let held_keys = joining.await.expect("its turn");
+        assert!(held_keys.covers(&footprint(&[(1, Touch::Writes)])));
+        drop(held_keys);
         assert!(locked(&queue.places).is_empty());
     }
 
     #[tokio::test]
-    async fn transaction_that_waits_too_long_goes_on_without_a_turn() {
+    async fn transaction_that_waits_too_long_goes_on_without_its_locks() {
         let queue = Arc::new(KeyQueue::default());
         let first = take(&queue, &[(1, Touch::Writes)]).await;
         assert!(take(&queue, &[(0, Touch::Writes), (1, Touch::Reads)]).await.is_none());

@@ -135,10 +135,10 @@ impl LeaseHolder {
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout().min(within));
         // Set if a failed attempt may still have opened a lease. We then return its error instead of a later one.
-        let mut doubt: Option<Error> = None;
+        let mut unknown_outcome: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
-                return Err(doubt.unwrap_or(error));
+                return Err(unknown_outcome.unwrap_or(error));
             }
             let began = BootTime::now();
             // Wait at most one TTL. If the reply takes longer, the new lease expires before the reply arrives.
@@ -184,14 +184,14 @@ impl LeaseHolder {
                 Err(error @ Error::Refused { .. }) => return Err(error),
                 Err(error) => error,
             };
-            let error = match doubt.take() {
-                Some(doubt) if error.applied() == Applied::No => doubt,
+            let error = match unknown_outcome.take() {
+                Some(unknown_outcome) if error.applied() == Applied::No => unknown_outcome,
                 _ => error,
             };
             if deadline.has_passed() {
                 return Err(error);
             }
-            doubt = Some(error).filter(|error| error.applied() == Applied::Unknown);
+            unknown_outcome = Some(error).filter(|error| error.applied() == Applied::Unknown);
             tokio::time::sleep(deadline.remaining().min(pause(ttl))).await;
         }
     }

@@ -21,7 +21,7 @@ use super::transaction::{Interrupt, Isolation, Run, Transaction};
 use super::value::Variable;
 use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
 use crate::base::{Cause, Deadline, Error};
-use crate::engine::{Client, Footprint, Turn};
+use crate::engine::{Client, Footprint, HeldKeys};
 
 /// Initial backoff before a retry after a conflict. The backoff has jitter, and doubles up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
@@ -82,7 +82,7 @@ struct Runner<'a> {
     deadline: Deadline,
     /// The variables that the last run accessed.
     footprint: Footprint,
-    turn: Option<Turn>,
+    held_keys: Option<HeldKeys>,
     /// Number of failed attempts since the transaction began, or since it last waited for a variable to change.
     vain: u32,
 }
@@ -112,7 +112,7 @@ where
         timeout,
         deadline: Deadline::after(timeout),
         footprint: Footprint::new(),
-        turn: None,
+        held_keys: None,
         vain: 0,
     };
     loop {
@@ -154,7 +154,7 @@ impl Runner<'_> {
         }
         // The function may have kept a clone of `transaction`. Move the state out, so that later writes have no effect.
         let mut run = std::mem::take(&mut *transaction.run());
-        self.turn = run.turn.take().or(self.turn.take());
+        self.held_keys = run.held_keys.take().or(self.held_keys.take());
         self.footprint = run.footprint();
         match &run.interrupt {
             None => {}
@@ -175,7 +175,7 @@ impl Runner<'_> {
         if plan.writes().is_empty() && (is_of_one_revision || !transaction.keeps_reads()) {
             return Ended::Applied(value);
         }
-        if !self.take_turn().await {
+        if !self.lock_keys().await {
             return moved(Duration::ZERO);
         }
         let mut commit = self.store.prepare(plan);
@@ -200,15 +200,15 @@ impl Runner<'_> {
 
     /// Locks the transaction's variables in this process, so that this client's conflicting transactions wait. Returns
     /// false if it had to wait, as the values read are then probably stale. Always true for `ReadCommitted`.
-    async fn take_turn(&mut self) -> bool {
-        if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
+    async fn lock_keys(&mut self) -> bool {
+        if self.held_keys.as_ref().is_some_and(|held_keys| held_keys.covers(&self.footprint)) {
             return true;
         }
         // Release the old locks first, to avoid deadlock.
-        self.turn = None;
+        self.held_keys = None;
         let client = &self.store.client;
-        self.turn = client.queue().take(client.shared_namespace(), &self.footprint).await;
-        let has_waited = self.turn.as_ref().is_some_and(|turn| turn.has_waited);
+        self.held_keys = client.queue().take(client.shared_namespace(), &self.footprint).await;
+        let has_waited = self.held_keys.as_ref().is_some_and(|held_keys| held_keys.has_waited);
         !has_waited || self.options.isolation == Isolation::ReadCommitted
     }
 
@@ -229,7 +229,7 @@ impl Runner<'_> {
             return Ended::Failed(TransactError::NothingRead);
         };
         // Release the in-process locks, so that other transactions can change the variables while this one waits.
-        self.turn = None;
+        self.held_keys = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
             // A zero `timeout` means no waiting, but `self.deadline` is then a full call time-out away, so cap it.

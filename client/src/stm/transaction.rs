@@ -17,7 +17,7 @@ use super::commit::{self, Plan, Writes};
 use super::key::Key;
 use super::value::{CodecError, Content, Variable};
 use crate::base::{Error, locked};
-use crate::engine::{Client, Footprint, Touch, Turn};
+use crate::engine::{Client, Footprint, HeldKeys, Touch};
 
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) struct Run {
     /// Whether the transaction is on its first attempt and has not read anything yet. If so, it holds no locks.
     has_done_nothing: bool,
     /// The in-process lock on the first variable that was read; `None` if this attempt did not queue for that lock.
-    pub(super) turn: Option<Turn>,
+    pub(super) held_keys: Option<HeldKeys>,
     pub(super) interrupt: Option<Interrupt>,
 }
 
@@ -168,8 +168,9 @@ impl Transaction {
     async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
-            let turn = self.client.queue().join(self.client.shared_namespace(), &key.bytes).await;
-            self.run().turn = turn;
+            let held_keys =
+                self.client.queue().join(self.client.shared_namespace(), &key.bytes).await;
+            self.run().held_keys = held_keys;
         }
     }
 

@@ -94,7 +94,7 @@ impl Target {
         let parents: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
         let dir = DataDir::open(path, Arc::new(|_: &str| {}))?;
         check_empty(path)?;
-        dir.check_place(false)?;
+        dir.check_original(false)?;
         let founded = work(Target(dir));
         let Some(owner) = owner else { return founded };
         let given = parents.into_iter().chain([path]).try_for_each(|dir| owner.give_dir(dir));

@@ -1,7 +1,7 @@
 //! The admission queue, which limits the number of waiting calls and their total size in bytes.
 //!
 //! Invariant: an admitted call is never evicted. The error for a rejected call states the current usage and the limit.
-//! A call leaves the queue when its `Place` is dropped.
+//! A call leaves the queue when its `Permit` is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +29,7 @@ pub(crate) struct Limits {
 
 /// The permit of one admitted call. Dropping it returns the call's slot and bytes to the queue.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Permit {
     _call: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
 }
@@ -57,14 +57,14 @@ impl AdmissionQueue {
         }
     }
 
-    /// Takes a place for a call of `bytes` bytes. Fails immediately if the queue is full.
-    pub(crate) fn take(&self, bytes: usize) -> Result<Place, Crowded> {
+    /// Takes a permit for a call of `bytes` bytes. Fails immediately if the queue is full.
+    pub(crate) fn take(&self, bytes: usize) -> Result<Permit, Crowded> {
         self.try_take(bytes).inspect_err(|_| {
             self.turned_away.fetch_add(1, Ordering::Relaxed);
         })
     }
 
-    fn try_take(&self, bytes: usize) -> Result<Place, Crowded> {
+    fn try_take(&self, bytes: usize) -> Result<Permit, Crowded> {
         let Limits { waiting, calls_max, bytes_max } = self.limits;
         let calls = Arc::clone(&self.calls).try_acquire_owned();
         let call = calls.map_err(|_| Crowded::Calls { waiting, allowed: calls_max })?;
@@ -74,7 +74,7 @@ impl AdmissionQueue {
         };
         let asked = u32::try_from(bytes).map_err(|_| crowded())?;
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(asked);
-        Ok(Place { _call: call, _bytes: bytes.map_err(|_| crowded())? })
+        Ok(Permit { _call: call, _bytes: bytes.map_err(|_| crowded())? })
     }
 
     /// The number of waiting calls.
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn at_the_limit_of_calls_and_one_beyond() {
         let admission = admission(3, 1000);
-        let mut taken: Vec<Place> = (0..3).map(|_| admission.take(1).expect("below it")).collect();
+        let mut taken: Vec<Permit> = (0..3).map(|_| admission.take(1).expect("below it")).collect();
         assert_eq!(admission.taken(), 3);
         let crowded = admission.take(1).expect_err("one beyond");
         let said = "overloaded: 3 calls are already waiting for a test (the limit)";

@@ -55,7 +55,7 @@ struct Kept {
 }
 
 /// A request's turn to attempt a compare-and-set on one value. Dropping it lets the next request proceed.
-pub(crate) struct Turn {
+pub(crate) struct CasPermit {
     contention: Contention,
     key: Vec<u8>,
     session: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Turn {
 
 impl Contention {
     /// Waits for the turn of `request`, if it is a compare-and-set. Returns `None` for other kinds of request.
-    pub(crate) async fn take(&self, request: &Request) -> Option<Turn> {
+    pub(crate) async fn take(&self, request: &Request) -> Option<CasPermit> {
         let key = request.contends_for()?;
         let session = request.origin?.session;
         let mut free = None;
@@ -82,14 +82,14 @@ impl Contention {
                 .map(|permit| permit.expect("this semaphore is never closed")),
             None => free,
         };
-        Some(Turn { contention: self.clone(), key, session, permit })
+        Some(CasPermit { contention: self.clone(), key, session, permit })
     }
 }
 
-impl Turn {
+impl CasPermit {
     /// Records that this request's compare-and-set failed, because another writer changed the value first.
     pub(crate) fn lost(self) {
-        let Turn { contention, key, session, permit } = self;
+        let CasPermit { contention, key, session, permit } = self;
         let mut all = locked(&contention.0);
         all.sweep();
         all.kept += 1;
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     /// Takes a turn for `session` to replace the value that it has read.
-    async fn take(contention: &Contention, session: u64) -> Turn {
+    async fn take(contention: &Contention, session: u64) -> CasPermit {
         let command = values::Command::Set {
             namespace: "default".to_owned(),
             object: 1,
@@ -162,7 +162,7 @@ mod tests {
     }
 
     /// Returns the turn if it is free now. No timer can fire during the call, because nothing is awaited.
-    fn comes(contention: &Contention, session: u64) -> Option<Turn> {
+    fn comes(contention: &Contention, session: u64) -> Option<CasPermit> {
         take(contention, session).now_or_never()
     }
 

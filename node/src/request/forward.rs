@@ -14,7 +14,7 @@ use holdfast_proto::peer::forward_response::Outcome;
 use holdfast_proto::v1::Reason;
 use tokio::sync::{mpsc, oneshot};
 
-use super::admission::{AdmissionQueue, Limits, Place};
+use super::admission::{AdmissionQueue, Limits, Permit};
 use super::attempts::SMALL_BYTES_MAX;
 use super::leadership::{Lead, Leader};
 use super::propose::{Attempt, Failed, NotProposed};
@@ -53,7 +53,7 @@ struct Outgoing {
 /// A forwarded request's answer channel. Holds an admission permit until it is answered, even if the caller is gone.
 struct Owed {
     answer: oneshot::Sender<Attempt>,
-    _place: Place,
+    _permit: Permit,
 }
 
 impl Forwarder {
@@ -80,7 +80,7 @@ impl Forwarder {
         let encoded = request
             .encode()
             .map_err(|error| Failed::not_proposed(NotProposed::Overloaded, error))?;
-        let place = self
+        let permit = self
             .admission
             .take(encoded.len())
             .map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
@@ -90,7 +90,7 @@ impl Forwarder {
         let request = Bytes::from(encoded);
         let queue = if is_large(&request) { &self.large } else { &self.small };
         let outgoing =
-            Outgoing { leader, request, timeout_ms, owed: Owed { answer, _place: place } };
+            Outgoing { leader, request, timeout_ms, owed: Owed { answer, _permit: permit } };
         // The channel is as large as the admission queue, so sending fails only when the node stops.
         queue
             .try_send(outgoing)

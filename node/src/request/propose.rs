@@ -21,7 +21,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::admission::{AdmissionQueue, Limits, Place};
+use super::admission::{AdmissionQueue, Limits, Permit};
 use super::attempts::{Attempts, OnlyAttempt};
 use super::budget::Budget;
 use super::contention::Contention;
@@ -99,7 +99,7 @@ pub(crate) struct Proposer {
 struct Pending {
     request: Request,
     /// The request's place in the admission queue, held until the request is part of an entry.
-    _place: Place,
+    _permit: Permit,
     only: Option<OnlyAttempt>,
     /// How many entries had been proposed when the request arrived.
     entries_before: u64,
@@ -146,14 +146,14 @@ impl Proposer {
     /// Proposes a request on this node, which must be the leader, and waits for the answer.
     pub(crate) async fn propose(&self, request: Request) -> Attempt {
         let (answer, wait) = oneshot::channel();
-        let place = self.admission.take(request.encoded_len_hint());
-        let place =
-            place.map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
+        let permit = self.admission.take(request.encoded_len_hint());
+        let permit =
+            permit.map_err(|crowded| Failed::not_proposed(NotProposed::Overloaded, crowded))?;
         let only = self.attempts.enter(&request).await;
         let entries_before = self.counters.entries.load(Ordering::Relaxed);
         let turn = self.contention.take(&request).await;
         let pending =
-            Pending { request, _place: place, only, entries_before, through_log: false, answer };
+            Pending { request, _permit: permit, only, entries_before, through_log: false, answer };
         // The channel has capacity for every admitted request, so sending fails only when the node stops.
         let sent = self.queue.try_send(pending);
         sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;

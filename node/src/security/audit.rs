@@ -26,7 +26,7 @@ pub(crate) fn act(what: impl Display) {
 pub(crate) fn refused(who: impl Display, why: impl Display) {
     let line = format!("refused {who}: {why}");
     let mut refusals = locked(&REFUSALS);
-    if refusals.is_news(&line, runtime::now()) {
+    if refusals.admit(&line, runtime::now()) {
         tracing::warn!("audit: {line}");
     }
 }
@@ -40,7 +40,8 @@ struct Refusals {
 impl Refusals {
     const NONE: Refusals = Refusals { since: None, logged: BTreeSet::new(), left_out: 0 };
 
-    fn is_news(&mut self, line: &str, now: Instant) -> bool {
+    /// Notes a refusal. Returns whether to log it: it is new in this window, and within the limit.
+    fn admit(&mut self, line: &str, now: Instant) -> bool {
         if self.since.is_none_or(|since| now >= since + WINDOW) {
             if self.left_out > 0 {
                 tracing::warn!("audit: {} earlier refusals were not logged", self.left_out);
@@ -61,9 +62,9 @@ mod tests {
     fn refusals_are_logged_once_and_up_to_a_rate() {
         let (mut refusals, now) = (Refusals::NONE, runtime::now());
         for line in (0..REFUSALS_MAX).map(|nth| nth.to_string()) {
-            assert!(refusals.is_news(&line, now) && !refusals.is_news(&line, now));
+            assert!(refusals.admit(&line, now) && !refusals.admit(&line, now));
         }
-        assert!(!refusals.is_news("one more", now));
-        assert!(refusals.is_news("one more", now + WINDOW));
+        assert!(!refusals.admit("one more", now));
+        assert!(refusals.admit("one more", now + WINDOW));
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
             Ok(news) => news,
             Err(unfit) => {
                 if let Unfit::Forgot(lost) = &unfit {
-                    node.has_forgotten(lost.clone());
+                    node.stop_for_lost_data(lost.clone());
                 }
                 return ServeError::unfit(&unfit);
             }

@@ -34,7 +34,8 @@ use crate::tasks::rejoin;
 /// rejoin its cluster, but a fork needs it: it may only have been tried while the originals ran.
 pub(super) fn check_outdated(dir: &DataDir, moved: bool) -> Result<(), ServeError> {
     let Some(lost) = dir.forgot() else { return Ok(()) };
-    let is_copy = || dir.check_place(false).is_err_and(|error| error.code() == "copied-directory");
+    let is_copy =
+        || dir.check_original(false).is_err_and(|error| error.code() == "copied-directory");
     if !moved || lost.starts_with(RECOVERED_AS) || !is_copy() {
         return Err(ServeError::outdated(&lost));
     }
@@ -83,7 +84,7 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
             dir.set_first_term(fork.term)?;
         }
         if is_guest {
-            dir.check_place(true)?;
+            dir.check_original(true)?;
         }
         let to = Uuid::try_parse(&fork.to).expect("checked when it was read");
         identity.cluster_id = Some(to.into_bytes());

@@ -62,7 +62,7 @@ impl Entry<'_> {
         let nonce = rand::random::<u64>() | 1;
         let identity = match dir.identity() {
             Some(identity) => {
-                let is_moved = check_place(dir, config.moved)?;
+                let is_moved = check_original(dir, config.moved)?;
                 check_node_id(config, &identity)?;
                 if is_moved {
                     dir.set_copy()?;
@@ -71,7 +71,7 @@ impl Entry<'_> {
             }
             None => {
                 // Refuses a directory with traces of an earlier node.
-                dir.check_place(false)?;
+                dir.check_original(false)?;
                 Identity::new(None, config.node_id.unwrap_or(0))
             }
         };
@@ -79,7 +79,7 @@ impl Entry<'_> {
         let identity = self.enter(identity).await?;
         let (starts, forking) = (dir.begin_life()?, dir.clone());
         let identity = runtime::blocking(move || fork::complete(&forking, identity)).await?;
-        let is_moved = check_place(dir, config.moved)?;
+        let is_moved = check_original(dir, config.moved)?;
         let security = gate.security();
         let cluster_id = identity.cluster_id.expect("every way here has set it");
         let own = Own {
@@ -212,8 +212,8 @@ fn dialer(security: Arc<Security>) -> Dialer {
 
 /// Returns whether the directory is a copy. A copy is refused unless the operator has allowed it. The copy is not
 /// recorded as accepted until the node has verified that no data is missing.
-fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
-    match dir.check_place(false) {
+fn check_original(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
+    match dir.check_original(false) {
         Ok(()) if !dir.has_lost_heard() => Ok(false),
         // The file HEARD is missing, and other files may be too, so treat the directory as a copy.
         Ok(()) if moved => Ok(true),

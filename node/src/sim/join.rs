@@ -32,7 +32,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
             Err(Unfit::OldRelease(_)) => unreachable!("all simulated nodes run one release"),
             Err(Unfit::Copy(endpoint)) => return Away::Copy(endpoint),
             Err(Unfit::Forgot(lost)) => {
-                node.has_forgotten(lost.clone());
+                node.stop_for_lost_data(lost.clone());
                 return Away::Forgot(lost);
             }
         };

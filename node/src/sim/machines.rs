@@ -310,7 +310,7 @@ impl Boot {
         };
         gate.open(&node);
         if let Some(lost) = dir.forgot() {
-            node.has_forgotten(lost);
+            node.stop_for_lost_data(lost);
         }
         drop(ready);
         runtime::select! {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use holdfast_node::store::{Identity, LogStore, Place, StateStore, sync};
+use holdfast_node::store::{FileId, Identity, LogStore, StateStore, sync};
 
 use super::open_dir as open;
 
@@ -17,7 +17,7 @@ fn identity() -> Identity {
         cluster_id: Some(*b"0123456789abcdef"),
         node_id: 3,
         incarnation: 77,
-        place: Place::default(),
+        dir_id: FileId::default(),
     }
 }
 
@@ -37,7 +37,7 @@ fn a_new_directory_is_made_with_all_above_it() {
     assert_eq!(dir.identity(), None);
     assert!(dir.path().is_absolute());
     assert!(dir.free_bytes().expect("free") > 0);
-    dir.check_place(false).expect("nothing to compare yet");
+    dir.check_original(false).expect("nothing to compare yet");
 }
 
 // guarantee: cluster-identity
@@ -52,9 +52,9 @@ fn an_identity_comes_back_and_pending_joins_too() {
         let dir = open(temp.path()).expect("open");
         let found = dir.identity().expect("an identity");
         assert_eq!(found.format, 1);
-        assert!(found.place.inode > 0);
-        assert_eq!(found, Identity { format: 1, place: found.place, ..written });
-        dir.check_place(false).expect("the same place");
+        assert!(found.dir_id.inode > 0);
+        assert_eq!(found, Identity { format: 1, dir_id: found.dir_id, ..written });
+        dir.check_original(false).expect("the same place");
     }
 }
 
@@ -66,18 +66,21 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     open(&original).expect("open").write_identity(identity()).expect("write");
     copy_files(&original, &copy, &["IDENTITY", "CURRENT", "LOCK"]);
     let dir = open(&copy).expect("open");
-    let error = dir.check_place(false).expect_err("refused");
+    let error = dir.check_original(false).expect_err("refused");
     assert_eq!(error.code(), "copied-directory");
     assert!(error.to_string().contains("node 3"), "{error}");
     assert!(error.help().contains("--moved"), "{}", error.help());
-    dir.check_place(true).expect("moved");
-    dir.check_place(false).expect("from now on it is here");
+    dir.check_original(true).expect("moved");
+    dir.check_original(false).expect("from now on it is here");
     drop(dir);
-    open(&copy).expect("open").check_place(false).expect("after a restart too");
+    open(&copy).expect("open").check_original(false).expect("after a restart too");
 
     // A renamed directory must not be mistaken for a copy.
     fs::rename(&copy, temp.path().join("renamed")).expect("rename");
-    open(&temp.path().join("renamed")).expect("open").check_place(false).expect("the same place");
+    open(&temp.path().join("renamed"))
+        .expect("open")
+        .check_original(false)
+        .expect("the same place");
 }
 
 // A file system may reuse the inode of a removed directory for the next one.
@@ -92,7 +95,7 @@ fn a_copy_in_the_place_of_its_removed_original_is_refused() {
     for _ in 0..20 {
         fs::remove_dir_all(&path).expect("remove");
         copy_files(&aside, &path, &files);
-        let error = open(&path).expect("open").check_place(false).expect_err("refused");
+        let error = open(&path).expect("open").check_original(false).expect_err("refused");
         assert_eq!(error.code(), "copied-directory");
     }
 }
@@ -113,8 +116,8 @@ fn a_released_directory_opens_also_under_another_device_number() {
     let dir = open(temp.path()).expect("open");
     let released = dir.identity().expect("an identity");
     assert_eq!((released.node_id, released.incarnation), (1, 823_081_186_941_303_039));
-    assert_eq!(released.place.device, 65024);
-    assert_eq!(dir.check_place(false).expect_err("another place").code(), "copied-directory");
+    assert_eq!(released.dir_id.device, 65024);
+    assert_eq!(dir.check_original(false).expect_err("another place").code(), "copied-directory");
     drop(dir);
 
     let metadata = fs::metadata(temp.path()).expect("look");
@@ -125,7 +128,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     let rebooted = here.replace("device 65024", &format!("device {}", metadata.dev() + 1));
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
-    dir.check_place(false).expect("the same directory");
+    dir.check_original(false).expect("the same directory");
     // IDENTITY must still record the device number, because release 0.1.0 checks it at startup.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
@@ -145,29 +148,29 @@ fn files_that_were_put_back_in_place_are_refused() {
     dir.begin_life().expect("begin");
     drop(dir);
     copy_files(&path, &backup, &["IDENTITY", "CURRENT", "LIFE", "LOCK"]);
-    open(&path).expect("open").check_place(false).expect("nothing was put back yet");
+    open(&path).expect("open").check_original(false).expect("nothing was put back yet");
 
     fs::remove_file(path.join("IDENTITY")).expect("remove");
     copy_files(&backup, &path, &["IDENTITY"]);
     let dir = open(&path).expect("open");
-    let error = dir.check_place(false).expect_err("refused");
+    let error = dir.check_original(false).expect_err("refused");
     assert_eq!(error.code(), "copied-directory");
     assert!(error.to_string().contains("IDENTITY is not the file"), "{error}");
     assert!(error.help().contains("--moved"), "{}", error.help());
-    dir.check_place(true).expect("moved");
+    dir.check_original(true).expect("moved");
     drop(dir);
-    open(&path).expect("open").check_place(false).expect("from now on it is here");
+    open(&path).expect("open").check_original(false).expect("from now on it is here");
 
     // Overwriting IDENTITY keeps its inode and birth time. LIFE reveals the restore, because each start recreates it.
     copy_files(&backup, &path, &["LIFE"]);
     for _ in 0..2 {
         let dir = open(&path).expect("open");
-        let error = dir.check_place(false).expect_err("refused");
+        let error = dir.check_original(false).expect_err("refused");
         assert!(error.to_string().contains("LIFE is not the file"), "{error}");
         dir.begin_life().expect("a start changes nothing about that");
     }
-    open(&path).expect("open").check_place(true).expect("moved");
-    open(&path).expect("open").check_place(false).expect("from now on it is here");
+    open(&path).expect("open").check_original(true).expect("moved");
+    open(&path).expect("open").check_original(false).expect("from now on it is here");
 }
 
 #[test]
@@ -179,7 +182,7 @@ fn a_node_without_identity_is_not_begun_anew() {
     drop(dir);
     fs::remove_file(temp.path().join("IDENTITY")).expect("remove");
     let dir = open(temp.path()).expect("open");
-    for error in [dir.check_place(true), dir.write_identity(identity())] {
+    for error in [dir.check_original(true), dir.write_identity(identity())] {
         let error = error.expect_err("refused");
         assert_eq!(error.code(), "bad-identity");
         assert!(error.to_string().contains("lost its IDENTITY"), "{error}");
@@ -189,7 +192,7 @@ fn a_node_without_identity_is_not_begun_anew() {
     // The result is the same if CURRENT says that there is no log, or if CURRENT is missing.
     drop(open(&temp.path().join("new")).expect("open"));
     fs::copy(temp.path().join("new/CURRENT"), temp.path().join("CURRENT")).expect("copy");
-    let error = open(temp.path()).expect("open").check_place(false).expect_err("refused");
+    let error = open(temp.path()).expect("open").check_original(false).expect_err("refused");
     assert_eq!(error.code(), "bad-identity");
     fs::remove_file(temp.path().join("CURRENT")).expect("remove");
     assert_eq!(open(temp.path()).expect_err("refused").code(), "bad-identity");

@@ -94,7 +94,7 @@ impl<'a> Startup<'a> {
     /// Waits until every voter has applied this revision.
     pub(crate) async fn until_all_applied(&mut self, revision: u64) -> Outcome<Vec<NodeStatus>> {
         self.until(|seen| {
-            voters(leading(seen)?).into_iter().try_for_each(|id| has_applied(seen, id, revision))
+            voters(leading(seen)?).into_iter().try_for_each(|id| check_applied(seen, id, revision))
         })
         .await
     }
@@ -105,7 +105,7 @@ impl<'a> Startup<'a> {
         id: u64,
         revision: u64,
     ) -> Outcome<Vec<NodeStatus>> {
-        self.until(|seen| has_applied(seen, id, revision)).await
+        self.until(|seen| check_applied(seen, id, revision)).await
     }
 
     async fn until(
@@ -225,7 +225,7 @@ fn follows(seen: &[NodeStatus], leader: &NodeStatus, id: u64) -> Result<(), Stri
     }
 }
 
-fn has_applied(seen: &[NodeStatus], id: u64, revision: u64) -> Result<(), String> {
+fn check_applied(seen: &[NodeStatus], id: u64, revision: u64) -> Result<(), String> {
     match seen.iter().any(|s| s.header.node_id == id && s.header.revision >= revision) {
         true => Ok(()),
         false => Err(format!("{} has not applied revision {revision} yet", node_name(id))),
@@ -264,7 +264,7 @@ mod tests {
     fn a_joining_node_does_not_wait_for_those_that_are_away() {
         let seen = seen(&[2], 2);
         assert_eq!(follows(&seen, leading(&seen).unwrap(), 2), Ok(()));
-        assert_eq!(has_applied(&seen, 2, 40), Ok(()));
-        assert_eq!(has_applied(&seen, 2, 41), Err("n2 has not applied revision 41 yet".into()));
+        assert_eq!(check_applied(&seen, 2, 40), Ok(()));
+        assert_eq!(check_applied(&seen, 2, 41), Err("n2 has not applied revision 41 yet".into()));
     }
 }

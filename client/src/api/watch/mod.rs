@@ -9,10 +9,10 @@
 //! - A watch is bound to one cluster id. The watch ends if the client finds that this cluster has been replaced.
 //! - A watch fails with `COMPACTED` only if every node that answers has discarded the changes after the cursor. A
 //!   node that cannot serve, such as one that is cut off, delays that failure only briefly.
-//! - A cancelled call restarts neither the search for a node (`place`) nor the count of a stream's silence.
+//! - A cancelled call restarts neither the search for a node (`position`) nor the count of a stream's silence.
 
 pub(super) mod events;
-mod place;
+mod position;
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 
 use self::events::{Change, WatchFilter, change, filter};
-use self::place::{Place, SILENCE_MAX, Stream};
+use self::position::{Position, SILENCE_MAX, Stream};
 use crate::base::{Errand, Error, Header};
 use crate::engine::{Answer, Client};
 
@@ -37,12 +37,12 @@ pub struct WatchOptions {
 /// The changes in a namespace, read with [`Watch::next`] or [`Watch::into_stream`]. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct Watch {
-    place: Place,
+    position: Position,
     /// Changes that were received but not yet delivered. Once all are delivered, the cursor moves to `through`.
     received: VecDeque<proto::WatchEvent>,
     through: u64,
     stream: Option<Stream>,
-    connecting: Errand<(Place, Stream)>,
+    connecting: Errand<(Position, Stream)>,
 }
 
 impl Client {
@@ -85,9 +85,9 @@ impl Watch {
         from_revision: Option<u64>,
     ) -> Watch {
         let cursor = from_revision.map(|from| from.saturating_sub(1));
-        let place = Place { client, cluster: None, filters, cursor, last: None };
+        let position = Position { client, cluster: None, filters, cursor, last: None };
         Watch {
-            place,
+            position,
             received: VecDeque::new(),
             through: 0,
             stream: None,
@@ -98,7 +98,7 @@ impl Watch {
     /// Returns the revision up to which all changes were reported. To resume, start a new watch one revision later.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.place.cursor.unwrap_or(0)
+        self.position.cursor.unwrap_or(0)
     }
 
     /// Waits for the next change and returns it. No change is lost if you drop the future and call this method again.
@@ -155,9 +155,9 @@ impl Watch {
     pub(super) fn take(&mut self) -> Option<proto::WatchEvent> {
         let change = self.received.pop_front()?;
         match self.received.front() {
-            None => self.place.cursor = Some(self.through),
+            None => self.position.cursor = Some(self.through),
             Some(next) if next.revision > change.revision => {
-                self.place.cursor = Some(change.revision)
+                self.position.cursor = Some(change.revision)
             }
             Some(_) => {}
         }
@@ -167,9 +167,9 @@ impl Watch {
     /// Opens a stream, or else waits for one response, which may have no changes. All earlier ones must be taken.
     pub(super) async fn receive(&mut self) -> Result<(), Error> {
         let Some(stream) = &mut self.stream else {
-            let (place, stream) =
-                self.connecting.run(|| Box::pin(self.place.clone().connect())).await?;
-            (self.place, self.stream) = (place, Some(stream));
+            let (position, stream) =
+                self.connecting.run(|| Box::pin(self.position.clone().connect())).await?;
+            (self.position, self.stream) = (position, Some(stream));
             self.through = self.through.max(self.revision());
             return Ok(());
         };
@@ -182,7 +182,7 @@ impl Watch {
             Ok(Ok(None)) | Err(_) => self.break_off(),
             Ok(Err(status)) => {
                 if let Some(header) = Answer::from_status(&status).header() {
-                    self.place.client.pool().note_leader(header);
+                    self.position.client.pool().note_leader(header);
                 }
                 self.break_off();
             }
@@ -194,19 +194,19 @@ impl Watch {
         let through = response.header.as_ref().map_or(self.through, |header| header.revision);
         self.through = self.through.max(through);
         let header = response.header.as_ref().map(Header::from).unwrap_or_default();
-        let pool = self.place.client.pool();
+        let pool = self.position.client.pool();
         pool.note_leader(&header);
         pool.learn(&header, &response);
         self.received.extend(response.events);
         if self.received.is_empty() {
-            self.place.cursor = Some(self.through);
+            self.position.cursor = Some(self.through);
         }
     }
 
     fn break_off(&mut self) {
         if let Some(stream) = self.stream.take() {
-            self.place.last = Some(stream.endpoint.address().clone());
-            self.place.client.pool().refresh();
+            self.position.last = Some(stream.endpoint.address().clone());
+            self.position.client.pool().refresh();
         }
     }
 }

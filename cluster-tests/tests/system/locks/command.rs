@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 /// Whether a test script runs with or without a terminal.
 #[derive(Debug, Clone, Copy)]
-enum Place {
+enum Launcher {
     /// In a session without a terminal.
     Cron,
     Terminal,
@@ -23,12 +23,12 @@ struct Shell {
 }
 
 impl Shell {
-    fn start(cluster: &Cluster, place: Place, script: &str) -> anyhow::Result<Shell> {
+    fn start(cluster: &Cluster, launcher: Launcher, script: &str) -> anyhow::Result<Shell> {
         // Reset signal handling, because the tests themselves may run with SIGINT and SIGQUIT ignored.
         let bash = r#"exec env --default-signal bash -c "$SCRIPT" 2>&1"#;
-        let (program, args) = match place {
-            Place::Cron => ("setsid", ["-w", "sh", "-c", bash]),
-            Place::Terminal => ("script", ["/dev/null", "-q", "-c", bash]),
+        let (program, args) = match launcher {
+            Launcher::Cron => ("setsid", ["-w", "sh", "-c", bash]),
+            Launcher::Terminal => ("script", ["/dev/null", "-q", "-c", bash]),
         };
         let child = Command::new(program)
             .args(args)
@@ -81,7 +81,7 @@ async fn command_reads_the_terminal_and_obeys_its_keys() -> anyhow::Result<()> {
         set +m
         "$H" lock a --ttl 600s -- sh -c 'echo last?; read -r c'
         echo went on"#;
-    let mut shell = Shell::start(&cluster, Place::Terminal, script)?;
+    let mut shell = Shell::start(&cluster, Launcher::Terminal, script)?;
     shell.answer("first?\n", "second\n").await?;
     shell.answer("second?\n", "\x1a").await?;
     shell.answer("stopped 148\n", "third\n").await?;
@@ -100,9 +100,10 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     let script = r#"
         "$H" lock -s db --label $'dump\e[31m' -- "$H" lock -sn db -- sh -c 'echo in; read -r _' secret
         echo "readers $?""#;
-    let mut readers = Shell::start(&cluster, Place::Cron, script)?;
+    let mut readers = Shell::start(&cluster, Launcher::Cron, script)?;
     readers.answer("in\n", "").await?;
-    let writer = Shell::start(&cluster, Place::Cron, r#"echo $$; exec "$H" lock -q db -- true"#)?;
+    let writer =
+        Shell::start(&cluster, Launcher::Cron, r#"echo $$; exec "$H" lock -q db -- true"#)?;
     let locks = cluster.client().locks();
     cluster.wait("it waits", || async { locks.get("db").await.ok()??.waiting.pop() }).await?;
     // A new request for a shared lock must not overtake the exclusive request that is already waiting.

@@ -14,7 +14,7 @@ use holdfast_proto::peer;
 use super::{Roster, Trust};
 use crate::raft::{Raft, convert};
 use crate::store::HeardOf;
-use crate::store::boot_count::Had;
+use crate::store::boot_count::DurablePosition;
 
 /// Identifies one boot of a node on its data directory, by a boot count and a nonce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,16 +52,16 @@ impl Roster {
 
     /// Records the log position that a member has acknowledged to this node while this node was the leader.
     pub(crate) fn note_acknowledged(&self, id: u64, acknowledged: peer::Progress) {
-        self.note_had(id, self.nonce(id).unwrap_or(0), acknowledged);
+        self.note_durable(id, self.nonce(id).unwrap_or(0), acknowledged);
     }
 
     /// Records the last log position on a member's disk. `nonce` identifies the boot in which the member reported it.
-    pub(crate) fn note_had(&self, id: u64, nonce: u64, progress: peer::Progress) {
+    pub(crate) fn note_durable(&self, id: u64, nonce: u64, progress: peer::Progress) {
         let (term, Some(last)) = goes_to(progress) else { return };
         let mut known = self.write();
         let Some(known) = known.get_mut(&id) else { return };
-        if known.had.is_none_or(|before| (before.term, before.last) < (term, last)) {
-            known.had = Some(Had { term, last, nonce });
+        if known.durable.is_none_or(|before| (before.term, before.last) < (term, last)) {
+            known.durable = Some(DurablePosition { term, last, nonce });
         }
     }
 
@@ -115,7 +115,8 @@ impl Roster {
     pub(crate) fn hear(&self, id: u64, incarnation: u64, start: Start) {
         let Start { starts, nonce } = start;
         let known = self.dir.heard(id).filter(|known| known.incarnation == incarnation);
-        let heard = HeardOf { incarnation, starts, nonce, had: known.and_then(|known| known.had) };
+        let heard =
+            HeardOf { incarnation, starts, nonce, durable: known.and_then(|known| known.durable) };
         if known == Some(heard) {
             return;
         }
@@ -132,21 +133,22 @@ impl Roster {
     }
 
     pub(super) fn heard(&self, id: u64) -> Option<peer::Heard> {
-        let HeardOf { incarnation, starts, nonce, had } = self.memory(id)?;
-        let acknowledged = had.map(|Had { term, last, .. }| peer::Progress {
+        let HeardOf { incarnation, starts, nonce, durable } = self.memory(id)?;
+        let acknowledged = durable.map(|DurablePosition { term, last, .. }| peer::Progress {
             term,
             last: Some(peer::LogId { term: last.0, index: last.1 }),
         });
-        let acknowledged_by = had.map_or(0, |had| had.nonce);
+        let acknowledged_by = durable.map_or(0, |durable| durable.nonce);
         Some(peer::Heard { incarnation, starts, nonce, acknowledged, acknowledged_by })
     }
 
     /// Returns the latest known boot and log position of peer `id`; `None` if recorded for another incarnation.
     fn memory(&self, id: u64) -> Option<HeardOf> {
-        let known = self.read().get(&id).map(|known| (known.member.incarnation, known.had));
+        let known = self.read().get(&id).map(|known| (known.member.incarnation, known.durable));
         let heard = self.dir.heard(id)?;
-        let (incarnation, had) = known.unwrap_or((heard.incarnation, None));
-        (incarnation == heard.incarnation).then(|| HeardOf { had: heard.had.max(had), ..heard })
+        let (incarnation, durable) = known.unwrap_or((heard.incarnation, None));
+        (incarnation == heard.incarnation)
+            .then(|| HeardOf { durable: heard.durable.max(durable), ..heard })
     }
 }
 

@@ -212,7 +212,7 @@ fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
     let dir = tempfile::tempdir().expect("a directory");
     let two = roster(&dir, 2, 1);
     two.hear(1, 11, Start { starts: 1, nonce: 101 });
-    two.note_had(1, 101, progress(3, 100));
+    two.note_durable(1, 101, progress(3, 100));
     two.save_logs().expect("write");
     drop(two);
     let two = roster(&dir, 2, 2);

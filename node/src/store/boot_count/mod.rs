@@ -22,12 +22,12 @@ pub struct HeardOf {
     /// The nonce of the latest start. Two different nonces for one start count reveal two copies of the directory.
     pub nonce: u64,
     /// The peer's last known log position. This node may know a newer position that it has not stored yet.
-    pub had: Option<Had>,
+    pub durable: Option<DurablePosition>,
 }
 
 /// The last log position that a node had on disk. A later position compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Had {
+pub struct DurablePosition {
     /// The leader's term at the time when the node reported this position.
     pub term: u64,
     /// The term and the index of the log's last entry.
@@ -82,7 +82,7 @@ impl Heard {
             known.incarnation != heard.incarnation
                 || (known.starts, known.nonce) != (heard.starts, heard.nonce)
                     && known.starts <= heard.starts
-                || known.starts == heard.starts && known.had < heard.had
+                || known.starts == heard.starts && known.durable < heard.durable
         })
     }
 }
@@ -102,16 +102,16 @@ mod tests {
 
     #[test]
     fn an_earlier_start_is_no_news() {
-        let known = HeardOf { incarnation: 7, starts: 3, nonce: 1, had: None };
+        let known = HeardOf { incarnation: 7, starts: 3, nonce: 1, durable: None };
         let heard = Heard(BTreeMap::from([(2, known)]));
         assert!(!heard.is_news(2, &known));
         assert!(!heard.is_news(2, &HeardOf { starts: 2, nonce: 2, ..known }));
         assert!(heard.is_news(2, &HeardOf { nonce: 2, ..known }));
         assert!(heard.is_news(2, &HeardOf { starts: 4, ..known }));
-        assert!(heard.is_news(2, &HeardOf { incarnation: 8, starts: 1, nonce: 2, had: None }));
+        assert!(heard.is_news(2, &HeardOf { incarnation: 8, starts: 1, nonce: 2, durable: None }));
         assert!(heard.is_news(3, &known));
-        let had = Some(Had { term: 1, last: (1, 5), nonce: 1 });
-        assert!(heard.is_news(2, &HeardOf { had, ..known }));
-        assert!(!heard.is_news(2, &HeardOf { had, starts: 2, ..known }));
+        let durable = Some(DurablePosition { term: 1, last: (1, 5), nonce: 1 });
+        assert!(heard.is_news(2, &HeardOf { durable, ..known }));
+        assert!(!heard.is_news(2, &HeardOf { durable, starts: 2, ..known }));
     }
 }

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
-use super::place::{Place, is_in_place};
+use super::file_id::{FileId, is_original};
 use super::record::{Record, RecordError};
-use crate::store::boot_count::{BootRecord, Fork, Had, Heard, HeardOf};
+use crate::store::boot_count::{BootRecord, DurablePosition, Fork, Heard, HeardOf};
 use crate::store::locked;
 
 /// The current format version of the files LIFE and HEARD, dated 2026-12.
@@ -41,7 +41,7 @@ pub(super) struct Boots {
 struct Own {
     boot: BootRecord,
     /// LIFE's identity in the file system, as stored in LIFE itself to detect copies; `None` until LIFE exists.
-    file: Option<Place>,
+    file: Option<FileId>,
     /// Whether HEARD has ever existed.
     had_heard: bool,
 }
@@ -65,7 +65,7 @@ impl DataDir {
         had_heard && locked(&self.boots().heard).is_none()
     }
 
-    /// Marks this directory as a copy. The mark stays until [`DataDir::check_place`] accepts the copy as the original.
+    /// Marks this directory as a copy. The mark stays until [`DataDir::check_original`] accepts the copy as the original.
     pub(crate) fn set_copy(&self) -> Result<(), DirError> {
         self.boots().change(self.path(), |boot| {
             if !std::mem::replace(&mut boot.is_copy, true) {
@@ -76,9 +76,9 @@ impl DataDir {
 
     /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
-        let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
+        let dir_id = FileId::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
         // A btrfs snapshot keeps LIFE's inode and birth time. Only the volume id reveals it, so mix that id in.
-        Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
+        Ok(locked(&self.boots().own).boot.ticket ^ (dir_id.volume << 1))
     }
 
     /// The last fork that this node has decided to take part in.
@@ -180,7 +180,7 @@ impl Boots {
     /// Whether the file LIFE was copied into `dir`, or is still marked as a copy. `accept` clears both conditions.
     pub(super) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
         let own = locked(&self.own).clone();
-        Ok(own.boot.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
+        Ok(own.boot.is_copy || !is_original(own.file, &dir.join(LIFE))?)
     }
 
     /// Rewrites a copied LIFE file so that it counts as the original from now on.
@@ -196,7 +196,7 @@ impl Boots {
         let _one_at_a_time = locked(&self.writing);
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
-            is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
+            is_original(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
         // The rewritten LIFE file records its own identity in the file system, and so looks like an original. If the
         // old file was a copy, keep that fact in the `is_copy` flag.
         boot.is_copy |= !is_here;
@@ -205,7 +205,7 @@ impl Boots {
         }
         let answer = change(&mut boot);
         let had_heard = had_heard || locked(&self.heard).is_some();
-        let file = record(&boot, had_heard).write_with_place(&dir.join(LIFE), "life");
+        let file = record(&boot, had_heard).write_with_file_id(&dir.join(LIFE), "life");
         let file = Some(file.map_err(unwritable(dir, "write LIFE"))?);
         *locked(&self.own) = Own { boot, file, had_heard };
         Ok(answer)
@@ -244,7 +244,7 @@ impl Own {
             fork: fork.map(|fork| fork.ok_or(RecordError::Field("fork"))).transpose()?,
             first_term: record.number_or_0("first_term")?,
         };
-        Ok(Own { boot, file: record.place()?, had_heard: record.is_set("heard")? })
+        Ok(Own { boot, file: record.file_id()?, had_heard: record.is_set("heard")? })
     }
 }
 
@@ -270,9 +270,10 @@ fn record(boot: &BootRecord, had_heard: bool) -> Record {
 /// is known, four numbers for that end follow.
 fn heard_record(heard: &Heard) -> Record {
     let line = |(node, of): (&u64, &HeardOf)| {
-        let had = of.had.map(|had| [had.term, had.last.0, had.last.1, had.nonce]);
+        let durable =
+            of.durable.map(|durable| [durable.term, durable.last.0, durable.last.1, durable.nonce]);
         let numbers =
-            [of.incarnation, of.starts, of.nonce].into_iter().chain(had.into_iter().flatten());
+            [of.incarnation, of.starts, of.nonce].into_iter().chain(durable.into_iter().flatten());
         (node.to_string(), numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" "))
     };
     Record { version: FORMAT, fields: heard.0.iter().map(line).collect() }
@@ -281,13 +282,15 @@ fn heard_record(heard: &Heard) -> Record {
 fn parse_heard(record: &Record) -> Result<Heard, RecordError> {
     let parse = |node: &str, line: &str| {
         let numbers: Vec<u64> = line.split(' ').map(str::parse).collect::<Result<_, _>>().ok()?;
-        let (&[incarnation, starts, nonce], had) = numbers.split_first_chunk()?;
-        let had = match *had {
+        let (&[incarnation, starts, nonce], durable) = numbers.split_first_chunk()?;
+        let durable = match *durable {
             [] => None,
-            [term, last_term, index, nonce] => Some(Had { term, last: (last_term, index), nonce }),
+            [term, last_term, index, nonce] => {
+                Some(DurablePosition { term, last: (last_term, index), nonce })
+            }
             _ => return None,
         };
-        Some((node.parse().ok()?, HeardOf { incarnation, starts, nonce, had }))
+        Some((node.parse().ok()?, HeardOf { incarnation, starts, nonce, durable }))
     };
     let lines = record.fields.iter().map(|(node, line)| {
         parse(node, line).ok_or_else(|| RecordError::Line(format!("{node} {line}")))

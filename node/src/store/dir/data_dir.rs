@@ -8,7 +8,7 @@
 //! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
 //!   is missing.
 //! - Copies are dangerous: two nodes with one identity could vote twice, and an older copy has forgotten votes. A copy
-//!   is detected because it has another [`Place`] (identity in the file system). IDENTITY records the place of the
+//!   is detected because it has another [`FileId`] (identity in the file system). IDENTITY records the place of the
 //!   directory. The files IDENTITY and LIFE also record their own places.
 
 use std::fs::{self, File, OpenOptions};
@@ -20,9 +20,9 @@ use rustix::fs::FlockOperation;
 
 use super::boots::{self, Boots};
 use super::error::{DirError, unwritable};
+use super::file_id::{self, FileId};
 use super::identity::{self, Identity, Written};
 use super::layout::{self, CURRENT, LOG, Layout, OLD_LOG, STATE_PREFIX, is_database, names};
-use super::place::{self, Place};
 use super::{ballast, private, readable, trust};
 use crate::store::{Fault, OnFault, locked, sync};
 
@@ -86,7 +86,7 @@ impl DataDir {
         locked(&self.0.written).map(|written| written.identity)
     }
 
-    /// Durably writes `identity` to IDENTITY, with the current format version and the directory's `Place`.
+    /// Durably writes `identity` to IDENTITY, with the current format version and the directory's `FileId`.
     ///
     /// # Errors
     /// If IDENTITY cannot be written, or the directory has been used but has no identity.
@@ -149,14 +149,14 @@ impl DataDir {
     ///
     /// # Errors
     /// If the directory is a copy, or cannot be inspected.
-    pub fn check_place(&self, moved: bool) -> Result<(), DirError> {
+    pub fn check_original(&self, moved: bool) -> Result<(), DirError> {
         let Some(written) = *locked(&self.0.written) else { return self.check_new() };
-        let Identity { node_id, place, .. } = written.identity;
+        let Identity { node_id, dir_id, .. } = written.identity;
         let path = self.0.path.clone();
         let look = || unwritable(&self.0.path, "look at the directory");
-        let found = self.place()?;
-        let copied = if !place.is_same(&found, &path).map_err(look())? {
-            Some(DirError::Copied { path, node_id, written: place, found })
+        let found = self.file_id()?;
+        let copied = if !dir_id.is_same(&found, &path).map_err(look())? {
+            Some(DirError::Copied { path, node_id, written: dir_id, found })
         } else {
             let foreign = self.foreign_file(&written).map_err(look())?;
             foreign.map(|name| DirError::Restored { path, node_id, name })
@@ -169,7 +169,7 @@ impl DataDir {
                 self.write(written.identity, written.founds)
             }
             // Refresh IDENTITY: the device number has changed, or release 0.1.0 wrote the file.
-            None if place != found || written.file.is_none() => {
+            None if dir_id != found || written.file.is_none() => {
                 self.write(written.identity, written.founds)
             }
             None => Ok(()),
@@ -251,9 +251,9 @@ impl DataDir {
         &self.0.boots
     }
 
-    fn place(&self) -> Result<Place, DirError> {
+    fn file_id(&self) -> Result<FileId, DirError> {
         let path = &self.0.path;
-        Place::of(path).map_err(unwritable(path, "look at the directory"))
+        FileId::of(path).map_err(unwritable(path, "look at the directory"))
     }
 
     fn write(&self, identity: Identity, founds: bool) -> Result<(), DirError> {
@@ -264,7 +264,7 @@ impl DataDir {
     }
 
     fn write_unchecked(&self, identity: Identity, founds: bool) -> Result<(), DirError> {
-        let identity = Identity { format: identity::FORMAT, place: self.place()?, ..identity };
+        let identity = Identity { format: identity::FORMAT, dir_id: self.file_id()?, ..identity };
         let written = Written { identity, file: None, founds }.write(&self.0.path);
         let written = written.map_err(unwritable(&self.0.path, "write IDENTITY"))?;
         *locked(&self.0.written) = Some(written);
@@ -274,7 +274,7 @@ impl DataDir {
     /// Checks whether IDENTITY or LIFE was copied into this directory. If so, returns the name of the copied file.
     fn foreign_file(&self, written: &Written) -> io::Result<Option<&'static str>> {
         let path = &self.0.path;
-        if !place::is_in_place(written.file, &path.join(identity::NAME))? {
+        if !file_id::is_original(written.file, &path.join(identity::NAME))? {
             return Ok(Some(identity::NAME));
         }
         Ok(self.0.boots.is_copy(path)?.then_some(boots::LIFE))

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::file_id::FileId;
 use super::ownership::with_ownership;
-use super::place::Place;
 use super::record::RecordError;
 use crate::store::error::DENIED_HELP;
 
@@ -40,9 +40,9 @@ pub enum DirError {
         /// The node that owns the original directory.
         node_id: u64,
         /// The directory's identity in the file system, as recorded in IDENTITY.
-        written: Place,
+        written: FileId,
         /// The directory's actual identity in the file system.
-        found: Place,
+        found: FileId,
     },
     /// The directory itself is the original, but its files were copied into it.
     #[error(

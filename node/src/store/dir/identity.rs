@@ -1,21 +1,21 @@
-//! IDENTITY: the node and cluster that a data directory belongs to, and the place where the file was written.
+//! IDENTITY: the node and cluster that a data directory belongs to, and what tells it from a copy.
 //!
 //! ```text
 //! cluster 019a…        node 3        incarnation 77        the node; cluster `pending` while it joins
-//! device  inode  born                                      the place of the directory
+//! device  inode  born                                      the `FileId` of the directory
 //! volume                                                   the same, on btrfs
-//! file_inode  file_born                                    the place of this file
+//! file_inode  file_born                                    the `FileId` of this file
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
 //! Release 0.1.0 also uses format version 1. That release reads only the first two lines' fields, and
-//! refuses a directory that is not at its recorded `Place`. So the `Place` is recorded again whenever it changes.
+//! refuses a directory that is not at its recorded `FileId`. So the `FileId` is recorded again whenever it changes.
 
 use std::io;
 use std::path::Path;
 
 use super::error::{DirError, bad};
-use super::place::Place;
+use super::file_id::FileId;
 use super::record::{Record, RecordError};
 
 /// The current format of IDENTITY, dated 2026-11.
@@ -34,7 +34,7 @@ pub struct Identity {
     /// Distinguishes this directory from an earlier one with the same node id.
     pub incarnation: u64,
     /// The directory's identity on disk; set by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
-    pub place: Place,
+    pub dir_id: FileId,
 }
 
 impl Identity {
@@ -55,7 +55,7 @@ impl Identity {
     pub(crate) fn new(cluster_id: Option<[u8; 16]>, node_id: u64) -> Identity {
         // Set the lowest bit so that the number is never 0, which on the wire means "no incarnation".
         let incarnation = rand::random::<u64>() | 1;
-        Identity { format: 0, cluster_id, node_id, incarnation, place: Place::default() }
+        Identity { format: 0, cluster_id, node_id, incarnation, dir_id: FileId::default() }
     }
 }
 
@@ -63,8 +63,8 @@ impl Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) identity: Identity,
-    /// The `Place` of the file IDENTITY itself; `None` if release 0.1.0 wrote the file.
-    pub(crate) file: Option<Place>,
+    /// The `FileId` of the file IDENTITY itself; `None` if release 0.1.0 wrote the file.
+    pub(crate) file: Option<FileId>,
     /// Whether this node is the founder of a new cluster, and has yet to start that cluster for the first time.
     pub(crate) founds: bool,
 }
@@ -76,25 +76,25 @@ impl Written {
         Self::parse(&record).map(Some).map_err(bad(&file))
     }
 
-    /// Durably writes this value as the IDENTITY of `dir`. Returns it with `file` set to the new file's `Place`.
+    /// Durably writes this value as the IDENTITY of `dir`. Returns it with `file` set to the new file's `FileId`.
     pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
-        let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
+        let Identity { cluster_id, node_id, incarnation, dir_id, .. } = self.identity;
         let cluster = cluster_id.map_or_else(|| "pending".to_owned(), hex::encode);
         let mut fields = vec![
             ("cluster", cluster),
             ("node", node_id.to_string()),
             ("incarnation", incarnation.to_string()),
-            ("device", place.device.to_string()),
-            ("inode", place.inode.to_string()),
-            ("born", place.born_ns.to_string()),
+            ("device", dir_id.device.to_string()),
+            ("inode", dir_id.inode.to_string()),
+            ("born", dir_id.born_ns.to_string()),
         ];
-        if place.volume != 0 {
-            fields.push(("volume", place.volume.to_string()));
+        if dir_id.volume != 0 {
+            fields.push(("volume", dir_id.volume.to_string()));
         }
         if self.founds {
             fields.push(("founds", "yes".to_owned()));
         }
-        let file = Record::new(FORMAT, &fields).write_with_place(&dir.join(NAME), "identity")?;
+        let file = Record::new(FORMAT, &fields).write_with_file_id(&dir.join(NAME), "identity")?;
         Ok(Written { file: Some(file), ..self })
     }
 
@@ -108,14 +108,14 @@ impl Written {
             cluster_id,
             node_id: record.number("node")?,
             incarnation: record.number("incarnation")?,
-            place: Place {
+            dir_id: FileId {
                 device: record.number("device")?,
                 inode: record.number("inode")?,
                 born_ns: record.number("born")?,
                 volume: record.number_or_0("volume")?,
             },
         };
-        Ok(Written { identity, file: record.place()?, founds: record.is_set("founds")? })
+        Ok(Written { identity, file: record.file_id()?, founds: record.is_set("founds")? })
     }
 }
 

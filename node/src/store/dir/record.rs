@@ -10,7 +10,7 @@
 //! The first line has the magic, name and version. Then come `key value` lines. The last line has the CRC-32 of all
 //! earlier lines. The format is text so that an operator can read it.
 //!
-//! A file may also record its own inode and birth time (its `Place`), so that copies of the file can be detected. The
+//! A file may also record its own inode and birth time (its `FileId`), so that copies of the file can be detected. The
 //! node creates such a file empty, reads these two values, and then writes the contents.
 //!
 //! Invariant: a file is replaced atomically (written under a temporary name, synced, renamed, directory synced), so a
@@ -23,7 +23,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use super::error::{DirError, bad};
-use super::place::Place;
+use super::file_id::FileId;
 use crate::store::sync;
 
 const MAGIC: &str = "holdfast";
@@ -95,14 +95,18 @@ impl Record {
     }
 
     /// Durably replaces the file at `path`. Writes the new file's inode and birth time into it, and also returns them.
-    pub(crate) fn write_with_place(mut self, path: &Path, name: &'static str) -> io::Result<Place> {
+    pub(crate) fn write_with_file_id(
+        mut self,
+        path: &Path,
+        name: &'static str,
+    ) -> io::Result<FileId> {
         let aside = path.with_extension("new");
         let file = create(&aside)?;
-        let place = Place::from(&file.metadata()?);
-        self.fields.insert("file_inode".to_owned(), place.inode.to_string());
-        self.fields.insert("file_born".to_owned(), place.born_ns.to_string());
+        let file_id = FileId::from(&file.metadata()?);
+        self.fields.insert("file_inode".to_owned(), file_id.inode.to_string());
+        self.fields.insert("file_born".to_owned(), file_id.born_ns.to_string());
         self.finish(file, &aside, path, name)?;
-        Ok(place)
+        Ok(file_id)
     }
 
     fn finish(&self, mut file: File, aside: &Path, path: &Path, name: &str) -> io::Result<()> {
@@ -112,13 +116,13 @@ impl Record {
         sync::parent(path)
     }
 
-    /// The file identity recorded by [`Record::write_with_place`]; `None` if another method wrote the file.
-    pub(crate) fn place(&self) -> Result<Option<Place>, RecordError> {
+    /// The file identity recorded by [`Record::write_with_file_id`]; `None` if another method wrote the file.
+    pub(crate) fn file_id(&self) -> Result<Option<FileId>, RecordError> {
         if !self.fields.contains_key("file_inode") {
             return Ok(None);
         }
         let (inode, born_ns) = (self.number("file_inode")?, self.number("file_born")?);
-        Ok(Some(Place { inode, born_ns, ..Place::default() }))
+        Ok(Some(FileId { inode, born_ns, ..FileId::default() }))
     }
 
     pub(crate) fn text(&self, field: &'static str) -> Result<&str, RecordError> {

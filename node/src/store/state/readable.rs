@@ -44,7 +44,7 @@ impl Readable {
     }
 
     /// Frees the in-memory copy of a body that now has a file, unless the body was added again after `applied_index`.
-    pub(super) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
+    pub(super) fn note_in_file(&self, hash: &Hash, applied_index: u64) {
         let mut inner = locked(&self.0);
         if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {
             inner.waiting.remove(hash);
@@ -138,12 +138,12 @@ mod tests {
         readable.add(&[(hash, Some(Arc::from(&*bytes)))], 5);
         readable.add(&[(hash, None)], 6);
         readable.written(4);
-        readable.is_in_file(&hash, 4);
+        readable.note_in_file(&hash, 4);
         assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
         readable.written(5);
         assert_eq!(readable.read(&hash).expect("read"), None);
         readable.add(&[(hash, Some(Arc::from(&*bytes)))], 7);
-        readable.is_in_file(&hash, 7);
+        readable.note_in_file(&hash, 7);
         assert_eq!(readable.read(&hash).expect("read"), None);
         bodies.put(&hash, &bytes).expect("put");
         assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));

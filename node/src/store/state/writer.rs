@@ -189,7 +189,7 @@ impl Writer {
                 {
                     self.generation.bodies.put(&hash, &bytes)?;
                     self.marked.forget(&hash);
-                    self.shared.readable.is_in_file(&hash, applied_index);
+                    self.shared.readable.note_in_file(&hash, applied_index);
                     Some(Came::InFile)
                 }
                 bytes => bytes.map(Came::Here),

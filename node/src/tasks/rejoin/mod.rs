@@ -210,7 +210,7 @@ async fn resolve_doubt(node: &Node) {
         runtime::sleep(ASK_EVERY).await;
     };
     if let Some(lost) = &roster.outdated {
-        return node.has_forgotten(lost.clone());
+        return node.stop_for_lost_data(lost.clone());
     }
     // Forget the members that other nodes reported, because the leader now sends the real membership.
     let membership = Arc::clone(&node.raft.server_metrics().borrow_watched().membership_config);
@@ -222,7 +222,7 @@ async fn resolve_doubt(node: &Node) {
         && roster.members().len() > 1
         && let Err(Unfit::Forgot(lost)) = ask(&node.peers).await
     {
-        return node.has_forgotten(lost);
+        return node.stop_for_lost_data(lost);
     }
     let mut applied = node.applied.watch();
     // An error means that the node is stopping.
@@ -238,7 +238,7 @@ async fn resolve_doubt(node: &Node) {
         );
     }
     let dir = node.dir.clone();
-    match runtime::blocking(move || dir.check_place(true)).await {
+    match runtime::blocking(move || dir.check_original(true)).await {
         Ok(()) => tracing::info!("the moved directory is complete; this node votes again"),
         Err(error) => tracing::error!("cannot record the new place of the directory: {error}"),
     }

@@ -27,7 +27,7 @@ use serde_json::json;
 
 use super::call::Call;
 use super::error::{Error, Result};
-use super::turn::{Lease, Place, Standing, Turn};
+use super::turn::{Lease, Progress, Standing, Turn};
 use super::wait::{self, Subject};
 use super::{answer, query};
 use crate::monitoring::schema::number;
@@ -62,8 +62,8 @@ pub(super) async fn renew(call: Call) -> Result<Response> {
     let turn = Turn::of(&call)?;
     let token = call.query.any_number("fence")?.ok_or_else(|| query::missing("fence", "NUMBER"))?;
     let standing = turn.standing().await?;
-    let (id, fence, is_settled) = match (standing.lease, standing.place) {
-        (Some(id), Place::Owner { fence, is_settled }) if fence.token == token => {
+    let (id, fence, is_settled) = match (standing.lease, standing.progress) {
+        (Some(id), Progress::Owner { fence, is_settled }) if fence.token == token => {
             (id, fence, is_settled)
         }
         _ => {
@@ -128,27 +128,27 @@ async fn claim(turn: &Turn<'_>, lease: Lease, end: End) -> Result<Response> {
             turn.create_source().await?;
             continue;
         };
-        match (standing.place, ahead(end)) {
-            (Place::Owner { fence, .. }, _) => match turn.answer_moves(lease.id, fence).await {
+        match (standing.progress, ahead(end)) {
+            (Progress::Owner { fence, .. }, _) => match turn.answer_moves(lease.id, fence).await {
                 // A move has taken the claim away before it was confirmed.
                 Err(error) if error.reason() == Reason::StaleFence => {}
                 within_ms => {
                     return Ok(grant(turn, standing.revision, fence.token, lease, within_ms?));
                 }
             },
-            (Place::Queued, Some(end)) => {
+            (Progress::Queued, Some(end)) => {
                 let subject = Subject::ChangeSources(Some(&turn.source));
                 wait_for(turn, subject, standing.revision, end).await?;
             }
             // A slow request asks once even if its time is over.
-            (Place::Outside, left) if left.is_some() || !has_asked => {
+            (Progress::Outside, left) if left.is_some() || !has_asked => {
                 match end {
                     Some(_) => turn.queue(source.id, lease.id).await?,
                     None => turn.claim(source.id, lease.id).await?,
                 }
                 has_asked = true;
             }
-            (Place::Queued | Place::Outside, _) => return Err(claimed(turn, &standing)),
+            (Progress::Queued | Progress::Outside, _) => return Err(claimed(turn, &standing)),
         }
     }
 }
@@ -193,7 +193,7 @@ fn grant(
 fn claimed(turn: &Turn<'_>, standing: &Standing) -> Error {
     let owner = standing.owner().map(|owner| owner.master_name.as_str());
     let cause = format!("{} owns {}", owner.unwrap_or("another master"), turn.source);
-    let is_queued = standing.place == Place::Queued;
+    let is_queued = standing.progress == Progress::Queued;
     let help = match is_queued {
         true => "repeat the request to keep the place in the queue, or leave with DELETE",
         false => "to queue, add wait=2s and repeat the request; end the turn with DELETE",

@@ -43,12 +43,12 @@ pub(super) struct Standing {
     pub(super) source: Option<ChangeSource>,
     /// The master's live lease, if this turn has opened it.
     pub(super) lease: Option<u64>,
-    pub(super) place: Place,
+    pub(super) progress: Progress,
 }
 
 /// How far a turn has come towards its change source.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Progress {
     Outside,
     Queued,
     /// The turn has the claim. It *is settled* if the claim is confirmed, and no move has begun.
@@ -95,12 +95,12 @@ impl Turn<'_> {
             }
             None => None,
         };
-        let place = match (&source, lease) {
-            (Some(source), Some(lease)) => self.place(&state, source, lease)?,
-            (None, _) | (_, None) => Place::Outside,
+        let progress = match (&source, lease) {
+            (Some(source), Some(lease)) => self.progress(&state, source, lease)?,
+            (None, _) | (_, None) => Progress::Outside,
         };
         let revision = state.header().revision;
-        Ok(Standing { revision, master, source, lease, place })
+        Ok(Standing { revision, master, source, lease, progress })
     }
 
     /// Opens the turn's lease. Returns `None` if another request has just opened a lease of the master.
@@ -180,15 +180,15 @@ impl Turn<'_> {
         self.answer_moves(lease, Fence { changesource, token: 0 }).await.map(drop)
     }
 
-    fn place(&self, state: &State, source: &ChangeSource, lease: u64) -> Result<Place> {
+    fn progress(&self, state: &State, source: &ChangeSource, lease: u64) -> Result<Progress> {
         let (call, changesource) = (self.call, source.id);
         if let Some(owner) = source.claimant.as_ref().filter(|owner| owner.lease == Some(lease)) {
             let fence = Fence { changesource, token: owner.token };
             let (stage, _) = call.checked(moves::progress(state, &call.namespace, fence, lease))?;
-            return Ok(Place::Owner { fence, is_settled: matches!(stage, Stage::Done(_)) });
+            return Ok(Progress::Owner { fence, is_settled: matches!(stage, Stage::Done(_)) });
         }
         let queue = call.checked(changesources::waiting(state, &call.namespace, changesource))?;
-        Ok(if queue.contains(&lease) { Place::Queued } else { Place::Outside })
+        Ok(if queue.contains(&lease) { Progress::Queued } else { Progress::Outside })
     }
 
     fn namespace(&self) -> String {

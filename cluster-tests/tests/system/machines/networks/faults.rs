@@ -1,4 +1,4 @@
-//! The faults and their places.
+//! The faults and their locations.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(super) enum Fault {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Place {
+pub(super) enum Location {
     Leader,
     Follower,
     /// All links between nodes, or the lookups of all machines.
@@ -54,7 +54,7 @@ pub(super) enum Place {
 
 impl Fault {
     pub(super) fn begin(self, bed: &mut Bed<'_>) -> anyhow::Result<()> {
-        let (machines, paths) = bed.cell.place.machines_and_paths(bed);
+        let (machines, paths) = bed.cell.location.machines_and_paths(bed);
         let filter = |rules: &[&str]| bed.router.filter(&paths, rules);
         let uplink = |kbit_per_second, queue_ms, delay_ms| Uplink {
             kbit_per_second,
@@ -110,15 +110,15 @@ impl Fault {
     }
 }
 
-impl Place {
+impl Location {
     fn machines_and_paths(self, bed: &Bed<'_>) -> (Vec<u8>, Vec<(u8, u8)>) {
         let from = |one| VOTERS.into_iter().filter(move |&to| to != one).map(move |to| (one, to));
         let around = |one| (vec![one], from(one).flat_map(|(a, b)| [(a, b), (b, a)]).collect());
         match self {
-            Place::Leader => around(bed.leader),
-            Place::Follower => around(bed.follower),
-            Place::Client => around(OUTSIDER),
-            Place::Everywhere => {
+            Location::Leader => around(bed.leader),
+            Location::Follower => around(bed.follower),
+            Location::Client => around(OUTSIDER),
+            Location::Everywhere => {
                 ((1..=OUTSIDER).collect(), VOTERS.into_iter().flat_map(from).collect())
             }
         }

@@ -1,6 +1,6 @@
 //! Writes go on over faulty networks, on real sockets.
 //!
-//! A *cell* of the [`table`] is a fault, its place, and an act during the fault. Each cell gets a new cluster, and all
+//! A *cell* of the [`table`] is a fault, its location, and an act during the fault. Each cell gets a new cluster, and all
 //! cells have the same [`invariant`]. They mostly wait, so several run at once.
 //!
 //! - `HOLDFAST_CELLS`: runs only the cells whose names contain one of these texts, separated by commas.

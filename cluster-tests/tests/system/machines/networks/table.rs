@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use super::acts::Act::{self, *};
 use super::faults::Fault::{self, *};
-use super::faults::Place::{self, *};
+use super::faults::Location::{self, *};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cell {
     pub(super) fault: Fault,
-    pub(super) place: Place,
+    pub(super) location: Location,
     pub(super) act: Act,
     /// The size of the act's large write.
     pub(super) kilobytes: usize,
     pub(super) is_secured: bool,
 }
 
-fn cell(fault: Fault, place: Place, act: Act, kilobytes: usize) -> Cell {
-    Cell { fault, place, act, kilobytes, is_secured: false }
+fn cell(fault: Fault, location: Location, act: Act, kilobytes: usize) -> Cell {
+    Cell { fault, location, act, kilobytes, is_secured: false }
 }
 
 /// The cells that CI runs.
@@ -52,12 +52,12 @@ pub(super) fn all_cells() -> Vec<Cell> {
         cell(SlowLookups, Everywhere, Join, 1000),
         cell(SlowLink, Everywhere, Write, 8000),
     ];
-    for place in [Everywhere, Leader, Follower] {
+    for location in [Everywhere, Leader, Follower] {
         for fault in [Mtu(1280), Mtu(1400), Resets, LostState, SlowLink, DeepQueue, FarAndLossy] {
-            cells.push(cell(fault, place, Write, 1000));
+            cells.push(cell(fault, location, Write, 1000));
         }
         for fault in [SlowLookups, FailingLookups, NoNewConnections] {
-            cells.extend([MoveLead, KillLeader].map(|act| cell(fault, place, act, 1000)));
+            cells.extend([MoveLead, KillLeader].map(|act| cell(fault, location, act, 1000)));
         }
     }
     for (fault, kilobytes) in [(SlowLink, 8000), (DeepQueue, 1000), (FarAndLossy, 1000)] {
@@ -75,7 +75,7 @@ impl Cell {
 
     /// How long small writes may pause: 15 s, plus the time that the bytes need.
     pub(super) fn pause_max(&self) -> Duration {
-        let kilobytes = match (self.place, self.act) {
+        let kilobytes = match (self.location, self.act) {
             (Follower | Client, _) => 0,
             (_, Overload) => self.kilobytes * super::acts::OVERLOAD_WRITERS,
             _ => self.kilobytes,
@@ -85,7 +85,7 @@ impl Cell {
 
     /// Whether two nodes are left that can send each other the large write.
     pub(super) fn has_sound_majority(&self) -> bool {
-        !matches!((self.fault, self.place), (Mtu(_) | Resets, Everywhere))
+        !matches!((self.fault, self.location), (Mtu(_) | Resets, Everywhere))
     }
 
     /// Whether one transfer may stop all writes for more than ten seconds.
@@ -95,7 +95,7 @@ impl Cell {
 
     /// How many new terms may begin in a minute, if that is limited.
     pub(super) fn terms_max(&self) -> Option<u64> {
-        match (self.fault, self.place, self.act) {
+        match (self.fault, self.location, self.act) {
             (_, _, MoveLead | KillLeader | Restart) => None,
             (_, Follower | Client, _) => Some(0),
             // Each leader gives way after ten seconds.
@@ -110,9 +110,9 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Cell { fault, place, act, kilobytes, .. } = self;
+        let Cell { fault, location, act, kilobytes, .. } = self;
         let fault = format!("{fault:?}").replace(['(', ')'], "");
         let security = if self.is_secured { "secured" } else { "plain" };
-        write!(f, "{fault}/{place:?}/{act:?}/{kilobytes}kB/{security}")
+        write!(f, "{fault}/{location:?}/{act:?}/{kilobytes}kB/{security}")
     }
 }

@@ -29,16 +29,16 @@ const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// The running and waiting calls of one connection.
 pub(crate) struct Calls {
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     waiting_bytes: Semaphore,
     budget: Budget,
 }
 
-/// A running call's place among the [`CALLS_MAX`]. It is in the extensions of the request.
+/// A running call's slot among the [`CALLS_MAX`]. It is in the extensions of the request.
 #[derive(Clone)]
-pub(crate) struct Place(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(crate) struct CallSlot(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
-impl Place {
+impl CallSlot {
     /// Lets another call of the connection run.
     pub(crate) fn give_back(&self) {
         locked(&self.0).take();
@@ -47,43 +47,43 @@ impl Place {
 
 impl Calls {
     pub(super) fn new(budget: &Budget) -> Calls {
-        let places = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        Calls { places, waiting_bytes: Semaphore::new(WAITING_BYTES_MAX), budget: budget.clone() }
+        let slots = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        Calls { slots, waiting_bytes: Semaphore::new(WAITING_BYTES_MAX), budget: budget.clone() }
     }
 
     /// Runs a call, first waiting until fewer than `CALLS_MAX` calls are running on the connection.
     pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
-        let (place, mut request) = match Arc::clone(&self.places).try_acquire_owned() {
-            Ok(place) => (place, request),
+        let (slot, mut request) = match Arc::clone(&self.slots).try_acquire_owned() {
+            Ok(slot) => (slot, request),
             // Box this future, because calls rarely wait. Unboxed, it would enlarge the future of every call.
             Err(_) => match Box::pin(self.wait(request)).await {
                 Ok(waited) => waited,
                 Err(status) => return status.into_http(),
             },
         };
-        let place = Place(Arc::new(Mutex::new(Some(place))));
-        request.extensions_mut().insert(place.clone());
+        let slot = CallSlot(Arc::new(Mutex::new(Some(slot))));
+        request.extensions_mut().insert(slot.clone());
         let response = next.run(request).await;
-        place.give_back();
+        slot.give_back();
         response
     }
 
     /// Runs a health probe under the connection's call limit. The request is not buffered while it waits, because
     /// probes are tiny and an unauthenticated caller must not use up memory.
     pub(crate) async fn run_probe(&self, request: Request, next: Next) -> Response {
-        let _place = self.place().await;
+        let _slot = self.slot().await;
         next.run(request).await
     }
 
     async fn wait(&self, request: Request) -> Result<(OwnedSemaphorePermit, Request), Status> {
         let (head, body) = request.into_parts();
         let (mut rest, mut read) = (body.into_data_stream().fuse(), Vec::new());
-        let (mut place, mut room) = (pin!(self.place()), self.room(0)?);
+        let (mut slot, mut room) = (pin!(self.slot()), self.room(0)?);
         let mut share = self.budget.empty();
-        let place = loop {
+        let slot = loop {
             tokio::select! {
                 biased;
-                place = &mut place => break place,
+                slot = &mut slot => break slot,
                 Some(bytes) = rest.next() => {
                     let bytes = bytes.map_err(|error| Status::cancelled(error.to_string()))?;
                     room.merge(self.room(bytes.len())?);
@@ -93,11 +93,11 @@ impl Calls {
             }
         };
         let body = Body::from_stream(stream::iter([Ok(Bytes::from(read))]).chain(rest));
-        Ok((place, Request::from_parts(head, body)))
+        Ok((slot, Request::from_parts(head, body)))
     }
 
-    async fn place(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.places).acquire_owned().await.expect("it is never closed")
+    async fn slot(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.slots).acquire_owned().await.expect("it is never closed")
     }
 
     fn room(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {

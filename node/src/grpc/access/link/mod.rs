@@ -16,7 +16,7 @@ use futures::task::AtomicWaker;
 use holdfast_machine::{State, trust};
 use tokio::sync::Semaphore;
 
-pub(crate) use calls::{CALLS_MAX, Place};
+pub(crate) use calls::{CALLS_MAX, CallSlot};
 pub(crate) use heads::READ_BYTES_MAX;
 
 use crate::raft::roster::Roster;

@@ -21,7 +21,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
 const REFUSED_ROUNDS_MAX: u32 = 7;
 
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) client: Client,
     /// The watched cluster, or `None` until the first stream reports the cluster id.
     pub(super) cluster: Option<ClusterId>,
@@ -41,9 +41,9 @@ pub(super) struct Stream {
     pub(super) waiting_since: Option<Instant>,
 }
 
-impl Place {
-    /// Opens a stream on any node, starting at the cursor. The returned place has a cursor and a cluster.
-    pub(super) async fn connect(mut self) -> Result<(Place, Stream), Error> {
+impl Position {
+    /// Opens a stream on any node, starting at the cursor. The returned position has a cursor and a cluster.
+    pub(super) async fn connect(mut self) -> Result<(Position, Stream), Error> {
         let pool = self.client.pool();
         let started = Instant::now();
         let deadline = started + self.client.call_timeout().min(CALL_TIMEOUT_MAX);

@@ -1,6 +1,6 @@
 //! Tells an original file or directory from its copies, even after a reboot or after the disk has been moved.
 //!
-//! A [`Place`] is compared by three properties:
+//! A [`FileId`] is compared by three properties:
 //! - The *birth time* (statx(2), `btime`), which the kernel sets when the file is created and no tool can change. ext4,
 //!   XFS and btrfs store it, and overlayfs reports the upper layer's birth time.
 //! - The *inode number*, on file systems where it is stable. If the layers of an overlayfs are on several file systems,
@@ -11,7 +11,7 @@
 //! Invariants:
 //! - Device numbers are never compared. They depend on the order in which disks are detected, and btrfs and overlayfs
 //!   assign them at each mount.
-//! - If none of the three properties can be compared, two `Place` values count as the same file.
+//! - If none of the three properties can be compared, two `FileId` values count as the same file.
 //!
 //! A snapshot or clone of a whole disk is not detected as a copy, because it keeps all three properties.
 
@@ -29,7 +29,7 @@ const KEEP_INODES: [u32; 7] =
 
 /// The identity of a file or directory on disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct FileId {
     /// The device that holds the file. Stored only because release 0.1.0 compares device numbers.
     pub device: u64,
     /// The inode number, which may be reused after the file is removed.
@@ -41,19 +41,19 @@ pub struct Place {
     pub volume: u64,
 }
 
-impl Place {
+impl FileId {
     /// Reads the on-disk identity of the file or directory at `path`.
-    pub(crate) fn of(path: &Path) -> io::Result<Place> {
+    pub(crate) fn of(path: &Path) -> io::Result<FileId> {
         let volume = if has_type(path, &[BTRFS])? { rustix::fs::statvfs(path)?.f_fsid } else { 0 };
-        Ok(Place { volume, ..Place::from(&fs::metadata(path)?) })
+        Ok(FileId { volume, ..FileId::from(&fs::metadata(path)?) })
     }
 
-    /// Whether `path` is still the file recorded in `self`, not a copy. `found` is the current `Place` of `path`.
-    pub(crate) fn is_same(&self, found: &Place, path: &Path) -> io::Result<bool> {
+    /// Whether `path` is still the file recorded in `self`, not a copy. `found` is the current `FileId` of `path`.
+    pub(crate) fn is_same(&self, found: &FileId, path: &Path) -> io::Result<bool> {
         Ok(self.matches(found, has_type(path, &KEEP_INODES)?))
     }
 
-    fn matches(&self, found: &Place, keeps_inodes: bool) -> bool {
+    fn matches(&self, found: &FileId, keeps_inodes: bool) -> bool {
         let can_be = |written, found| written == 0 || found == 0 || written == found;
         can_be(self.born_ns, found.born_ns)
             && can_be(self.volume, found.volume)
@@ -61,15 +61,15 @@ impl Place {
     }
 }
 
-impl From<&Metadata> for Place {
-    fn from(metadata: &Metadata) -> Place {
+impl From<&Metadata> for FileId {
+    fn from(metadata: &Metadata) -> FileId {
         let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let born_ns = born.and_then(|born| u64::try_from(born.as_nanos()).ok()).unwrap_or(0);
-        Place { device: metadata.dev(), inode: metadata.ino(), born_ns, volume: 0 }
+        FileId { device: metadata.dev(), inode: metadata.ino(), born_ns, volume: 0 }
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for FileId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "inode {}, made at {} ns", self.inode, self.born_ns)?;
         match self.volume {
@@ -80,8 +80,8 @@ impl std::fmt::Display for Place {
 }
 
 /// Whether `path` is still the file whose identity was recorded as `written`. True if no identity was recorded.
-pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<bool> {
-    written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
+pub(crate) fn is_original(written: Option<FileId>, path: &Path) -> io::Result<bool> {
+    written.map_or(Ok(true), |written| written.is_same(&FileId::of(path)?, path))
 }
 
 /// Whether the file system of `path` has one of the given types.
@@ -95,45 +95,45 @@ fn has_type(path: &Path, types: &[u32]) -> io::Result<bool> {
 mod tests {
     use super::*;
 
-    const HERE: Place =
-        Place { device: 64513, inode: 12, born_ns: 1_700_000_000_000_000_001, volume: 7 };
+    const HERE: FileId =
+        FileId { device: 64513, inode: 12, born_ns: 1_700_000_000_000_000_001, volume: 7 };
 
     #[test]
     fn another_device_number_is_the_same_place() {
-        let rebooted = Place { device: 64514, ..HERE };
+        let rebooted = FileId { device: 64514, ..HERE };
         assert!(HERE.matches(&rebooted, true) && HERE.matches(&rebooted, false));
     }
 
     #[test]
     fn another_birth_time_is_another_place() {
-        let copy = Place { born_ns: HERE.born_ns + 1, ..HERE };
+        let copy = FileId { born_ns: HERE.born_ns + 1, ..HERE };
         assert!(!HERE.matches(&copy, true) && !HERE.matches(&copy, false));
     }
 
     #[test]
     fn inode_numbers_count_where_they_are_kept() {
-        let other = Place { inode: 13, ..HERE };
+        let other = FileId { inode: 13, ..HERE };
         assert!(!HERE.matches(&other, true));
         assert!(HERE.matches(&other, false), "overlayfs gives directories new ones");
     }
 
     #[test]
     fn a_snapshot_is_another_place() {
-        let snapshot = Place { volume: 8, ..HERE };
+        let snapshot = FileId { volume: 8, ..HERE };
         assert!(!HERE.matches(&snapshot, true) && !HERE.matches(&snapshot, false));
     }
 
     #[test]
     fn where_nothing_can_be_told_nothing_is_refused() {
-        let silent = Place { born_ns: 0, inode: 13, volume: 0, ..HERE };
+        let silent = FileId { born_ns: 0, inode: 13, volume: 0, ..HERE };
         assert!(HERE.matches(&silent, false) && silent.matches(&HERE, false));
     }
 
     #[test]
     fn a_place_is_read_from_the_file_system() {
         let temp = tempfile::tempdir().expect("a directory");
-        let place = Place::of(temp.path()).expect("look");
-        assert!(place.inode > 0);
-        assert!(place.is_same(&place, temp.path()).expect("look"));
+        let file_id = FileId::of(temp.path()).expect("look");
+        assert!(file_id.inode > 0);
+        assert!(file_id.is_same(&file_id, temp.path()).expect("look"));
     }
 }
