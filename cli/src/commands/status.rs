@@ -117,7 +117,7 @@ impl Namespaces {
     }
 }
 
-/// Returns the lowest security level among the nodes that answer. Nodes of older releases do not report a level.
+/// Returns the lowest security level among the nodes that answer.
 pub(super) async fn security(probe: &Probe, assessment: &Assessment) -> Security {
     let mut asked = tokio::task::JoinSet::new();
     for endpoint in &assessment.answering {

@@ -49,7 +49,7 @@ impl Backups {
     /// Tells the cluster that a backup has been stored, so that its status and metrics show this. Safe to repeat.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `UPGRADE_PENDING` while a node runs an older release.
+    /// The common write errors (see `Client`).
     pub async fn note(&self) -> Result<(), Error> {
         self.client.administer(proto::NoteBackupRequest {}).await.map(drop)
     }

@@ -164,7 +164,7 @@ impl ChangeSources {
     }
 
     /// Returns the live leases that wait for a change source or its group, in queue order. Returns `None` if the
-    /// answering node runs a release that does not report the queue. Linearizable.
+    /// answering node does not report the queue. Linearizable.
     ///
     /// # Errors
     /// The common read errors (see `Client`).

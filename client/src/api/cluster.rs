@@ -153,8 +153,7 @@ impl Cluster {
     /// nodes' reports. Needs no quorum. Asks once, like [`Cluster::status`].
     ///
     /// # Errors
-    /// [`Error::Unavailable`] with the reason why the node did not answer. A node that runs a release before 0.3
-    /// refuses the call as `UNIMPLEMENTED`.
+    /// [`Error::Unavailable`] with the reason why the node did not answer.
     pub async fn health(&self, endpoint: &str) -> Result<proto::ClusterHealth, Error> {
         let response = self.client.ask(endpoint, proto::GetHealthRequest {}).await?;
         Ok(response.health.unwrap_or_default())
@@ -180,7 +179,7 @@ impl Cluster {
     /// of 1,000 is linearizable.
     ///
     /// # Errors
-    /// The common read errors (see `Client`). Refused by nodes of releases up to 0.4.0.
+    /// The common read errors (see `Client`).
     pub async fn namespaces(&self) -> Result<Vec<proto::NamespaceUsage>, Error> {
         self.list_namespaces(proto::ListNamespacesRequest::default()).await
     }

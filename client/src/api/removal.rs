@@ -11,8 +11,7 @@ use crate::engine::{Client, numbered};
 
 /// Removal in one namespace. See [`Client::removal`](crate::Client::removal).
 ///
-/// All calls work in a full cluster. While a node runs a release up to 0.4.0, they are refused as `UPGRADE_PENDING`, or
-/// by that node as `UNIMPLEMENTED`.
+/// All calls work in a full cluster.
 #[derive(Debug, Clone)]
 pub struct Removal {
     client: Client,
@@ -85,7 +84,7 @@ impl Removal {
     ///
     /// # Errors
     /// The common read errors (see `Client`); [`Error::Unavailable`] also if no node has the changes from that revision
-    /// on. A node up to 0.5.0 refuses it as `UNIMPLEMENTED`.
+    /// on.
     pub async fn list_removed_objects(&self, from_revision: u64) -> Result<Vec<Object>, Error> {
         let mut objects: Vec<Object> = Vec::new();
         loop {

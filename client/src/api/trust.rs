@@ -28,7 +28,7 @@ impl Trust {
     /// Asks one node how that node protects its connections. Makes only one attempt.
     ///
     /// # Errors
-    /// [`Error::Unavailable`]. A node whose release does not support TLS refuses the call as `UNIMPLEMENTED`.
+    /// [`Error::Unavailable`].
     pub async fn security(&self, endpoint: &str) -> Result<proto::Security, Error> {
         Ok(self.client.ask(endpoint, proto::GetSecurityRequest {}).await?.security())
     }
@@ -141,7 +141,7 @@ impl Trust {
     /// Returns the names of the nodes that may join by presenting the secret in the cluster's seed file. Linearizable.
     ///
     /// # Errors
-    /// The common read errors (see `Client`). Refused as `UNIMPLEMENTED` if the node's release predates seed files.
+    /// The common read errors (see `Client`).
     pub async fn seed(&self) -> Result<proto::GetSeedResponse, Error> {
         self.client.read(proto::GetSeedRequest {}).await
     }
@@ -149,7 +149,7 @@ impl Trust {
     /// Edits the list of node names that may join with the seed file. If `secret` is set, replaces the seed's secret.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.
+    /// The common write errors (see `Client`). Refused as `TOO_MANY_NAMES`.
     pub async fn change_seed(
         &self,
         secret: Option<&Token>,

@@ -161,7 +161,7 @@ impl Grantable for LockRequest {
     }
 
     fn is_grant(&self, lease: &Lease, event: &Event) -> bool {
-        // Older nodes send every grant, not only those for this lease.
+        // The filter names the lease too, but a grant to another lease must never count.
         matches!(event, Event::LockChanged(changed) if changed.lease_id == lease.id)
     }
 

@@ -144,8 +144,7 @@ impl NamedLock {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `OTHER_SLOTS` while the lock is in use with different slots
-    /// or a different capacity, or as `TOO_MANY_AT_LOCK`. A capacity or weight is refused as `UPGRADE_PENDING` while a
-    /// node runs a release that does not support it. A wait is refused as `TOO_MANY_WATCHES` at the limit that
+    /// or a different capacity, or as `TOO_MANY_AT_LOCK`. A wait is refused as `TOO_MANY_WATCHES` at the limit that
     /// [`LeaseHolder::await_claim`] describes.
     pub async fn hold(&self) -> Result<HeldLock, Error> {
         let held = self.hold_unless(std::future::pending()).await?;

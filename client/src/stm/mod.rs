@@ -122,7 +122,7 @@ impl Store {
     }
 
     /// Like [`Store::with_fence`], for the claim of a change source. The cluster refuses a commit as `STALE_FENCE` once
-    /// the claim has ended. Every such commit is refused while a node runs release 0.8.0 or older.
+    /// the claim has ended.
     #[must_use]
     pub fn with_claim(&self, fence: Fence) -> Store {
         Store { fence: Some(fence.into()), ..self.clone() }

@@ -164,7 +164,7 @@ async fn cancelled_release_is_not_repeated_after_the_lease_has_ended() -> Result
     Ok(())
 }
 
-// Older nodes ignore the lease in a watch's filter.
+// The client does not rely on the lease in a watch's filter.
 #[tokio::test]
 async fn waiter_ignores_the_grant_to_another_lease() -> Result<(), Error> {
     let node = Node::start(1).await;

@@ -12,8 +12,8 @@
 //! - A leader does not resign for a disk that is about as slow as the others.
 //! - Checking for a stall never blocks on disk IO.
 //! - A node does not stand for election while its disk hangs.
-//! - A follower does not answer its leader while its log hangs. So no leader, of any release, counts it as sound, makes
-//!   it the successor, or relies on it when it removes another voter. A log that is steadily slow does not hang.
+//! - A follower does not answer its leader while its log hangs. So no leader counts it as sound, makes it the
+//!   successor, or relies on it when it removes another voter. A log that is steadily slow does not hang.
 //!
 //! [`LeaderContact`]: crate::raft::tracker::leader_contact::LeaderContact
 

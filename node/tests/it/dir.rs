@@ -129,7 +129,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
     dir.check_original(false).expect("the same directory");
-    // IDENTITY must still record the device number, because release 0.1.0 checks it at startup.
+    // IDENTITY must still record the device number, because the previous release cannot parse it otherwise.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
     for line in here.lines().filter(|line| !line.starts_with("crc")) {

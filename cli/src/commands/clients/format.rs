@@ -208,7 +208,7 @@ fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
 }
 
 /// Builds a scrape job. The CA path is relative, because Prometheus resolves it against the configuration file. The job
-/// uses the cluster's TLS server name, which is valid for nodes of every release.
+/// uses the cluster's TLS server name, which is valid for every node.
 fn prometheus(file: &CredentialFile, ca_name: &str) -> Vec<u8> {
     // Use JSON to quote the values, since any JSON value is also valid YAML.
     let (token, ca, targets) = (json!(file.token), json!(ca_name), json!(file.endpoints));

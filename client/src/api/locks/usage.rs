@@ -31,10 +31,10 @@ pub struct LockUser {
     /// The units of capacity that this user holds or waits for. An exclusive user takes all units. `None` if the lock
     /// has no `capacity` set.
     pub weight: Option<u64>,
-    /// Who asked for the lock. `None` if the client or a node ran an older release at the time of the request.
+    /// Who asked for the lock. `None` if the request did not say, or was stored below feature level 4.
     pub requester: Option<Requester>,
-    /// When this user got the lock or began to wait, by the leader's wall clock. `None` if a node ran an older release
-    /// at the time of the request.
+    /// When this user got the lock or began to wait, by the leader's wall clock. `None` if the request was stored
+    /// below feature level 4.
     pub since: Option<SystemTime>,
 }
 

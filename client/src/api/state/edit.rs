@@ -15,9 +15,7 @@ impl State {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, as
-    /// `NOT_A_NUMBER` if the value is not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. A node
-    /// whose release lacks this call refuses it as `UNIMPLEMENTED`. While such a node runs, the other nodes refuse the
-    /// call as `UPGRADE_PENDING`.
+    /// `NOT_A_NUMBER` if the value is not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow.
     pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
         let response = self.edit(object, name, Edit::Add(number), None).await?;
         Ok(response.sum.unwrap_or_default())
@@ -45,8 +43,7 @@ impl State {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, and as
-    /// `VALUE_TOO_LARGE` if the value would exceed 1 MiB. Refused like [`State::add`] while a node runs an older
-    /// release.
+    /// `VALUE_TOO_LARGE` if the value would exceed 1 MiB.
     pub async fn append(
         &self,
         object: i64,

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 const CAPACITY: u64 = 10;
 const TTL: Duration = Duration::from_secs(2);
-/// Lock weights, assigned to the workers round-robin. `None` omits capacity and weight, like an older client.
+/// Lock weights, assigned to the workers round-robin. `None` omits capacity and weight.
 const WEIGHTS: [Option<u64>; 8] =
     [Some(1), Some(2), None, Some(1), Some(7), Some(3), Some(CAPACITY), Some(4)];
 

@@ -14,9 +14,8 @@ fn a_write_outlives_the_machine_that_took_it() -> anyhow::Result<()> {
         let first = site.machine(1);
         let data_dir = first.data_dir();
         let data_dir = data_dir.to_str().context("a path of ours")?;
-        let formed = first.holdfast(&["form", "--data-dir", data_dir])?;
-        // The old release has no `holdfast form`. If that command failed, form the cluster with `serve --form`.
-        first.serve(if formed.code == Some(0) { &[] } else { &["--form"] })?;
+        first.holdfast(&["form", "--data-dir", data_dir])?.ok()?;
+        first.serve(&[])?;
         votes(site, 1).await?;
         for number in [2, 3] {
             site.machine(number).serve(&["--join", &first.endpoint()])?;

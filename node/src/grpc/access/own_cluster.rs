@@ -2,7 +2,8 @@
 //!
 //! Different clusters issue the same numbers for sessions, leases and ids. A program that outlives its cluster could
 //! reach a new cluster at the same address and use the old numbers there. To prevent this mix-up, a call may name the
-//! intended cluster in its metadata. Calls without that metadata are accepted, because older clients do not send it.
+//! intended cluster in its metadata. Calls without that metadata are accepted, because a client's first calls name no
+//! cluster.
 //!
 //! The check runs before any service sees a call. A `Pipeline` stream is checked once, for all calls that it carries.
 

@@ -106,7 +106,7 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
 fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
     let names = std::mem::take(&mut request.slot_names);
     match (request.capacity, request.slots, names.len()) {
-        // An old node would ignore `capacity`, so clients add `slots: 0`, which makes such a node refuse the request.
+        // Clients may send `slots: 0` beside a capacity, as `locks.proto` allows.
         (Some(capacity), None | Some(0), 0) => {
             Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
         }

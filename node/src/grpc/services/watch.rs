@@ -151,7 +151,7 @@ impl Watcher {
 fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Filter>, String> {
     use v1::watch_filter::What;
     if filters.is_empty() {
-        // Leave out locks, because clients of older releases do not support lock events.
+        // `watch.proto` promises lock events only to a watch that asks for them.
         let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Lock);
         return Ok(kinds.map(|kind| Filter::all(namespace, kind)).collect());
     }

@@ -98,7 +98,7 @@ impl MasterReport {
         Self { idle, status: status.map(Status::parse), ..self }
     }
 
-    /// Whether the master has stored a status record. Older plug-ins do not store one.
+    /// Whether the master has stored a status record.
     pub const fn has_status(&self) -> bool {
         self.status.is_some()
     }

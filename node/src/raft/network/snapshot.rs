@@ -27,8 +27,8 @@ use crate::runtime::{self, watch};
 use crate::store::space::{self, Footprint};
 use crate::store::{Building, StateStore};
 
-/// Maximum size of the row data in a frame that this node sends, in bytes; older releases send 1 MiB. The threads of
-/// consensus copy all queued frames in one go, and writes wait meanwhile.
+/// Maximum size of the row data in a frame that this node sends, in bytes. The threads of consensus copy all queued
+/// frames in one go, and writes wait meanwhile.
 const FRAME_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of frames queued for sending. The simulation has only one thread and would deadlock if the sender
 /// blocked on a full queue, so its limit is huge.

@@ -39,7 +39,7 @@ pub struct DurablePosition {
 /// What a directory remembers about its own boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BootRecord {
-    /// The number of starts. Release 0.1.0 does not count starts.
+    /// The number of starts. A directory of release 0.1.0 has no count.
     pub(crate) starts: u64,
     /// Whether the directory is a copy that has not yet been accepted as the original.
     pub(crate) is_copy: bool,

@@ -1,6 +1,6 @@
 //! LIFE and HEARD: two small files that record the boots of this directory and of other nodes.
 //!
-//! Release 0.1.0 ignores both files, and does not create them.
+//! A directory of release 0.1.0 has neither file.
 //!
 //! Invariants:
 //! - A method's changes are durable when the method returns.
@@ -65,7 +65,7 @@ impl DataDir {
         had_heard && locked(&self.boots().heard).is_none()
     }
 
-    /// Marks this directory as a copy. The mark stays until [`DataDir::check_original`] accepts the copy as the original.
+    /// Marks this directory as a copy. The mark stays until [`DataDir::check_original`] accepts the copy.
     pub(crate) fn set_copy(&self) -> Result<(), DirError> {
         self.boots().change(self.path(), |boot| {
             if !std::mem::replace(&mut boot.is_copy, true) {

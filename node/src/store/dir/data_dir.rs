@@ -8,8 +8,8 @@
 //! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
 //!   is missing.
 //! - Copies are dangerous: two nodes with one identity could vote twice, and an older copy has forgotten votes. A copy
-//!   is detected because it has another [`FileId`] (identity in the file system). IDENTITY records the place of the
-//!   directory. The files IDENTITY and LIFE also record their own places.
+//!   is detected because it has another [`FileId`] (identity in the file system). IDENTITY records that of the
+//!   directory. The files IDENTITY and LIFE also record their own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};

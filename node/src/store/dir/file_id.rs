@@ -30,7 +30,7 @@ const KEEP_INODES: [u32; 7] =
 /// The identity of a file or directory on disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileId {
-    /// The device that holds the file. Stored only because release 0.1.0 compares device numbers.
+    /// The device that holds the file. Stored because IDENTITY does not parse without it, but never compared.
     pub device: u64,
     /// The inode number, which may be reused after the file is removed.
     pub inode: u64,

@@ -8,8 +8,7 @@
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! Release 0.1.0 also uses format version 1. That release reads only the first two lines' fields, and
-//! refuses a directory that is not at its recorded `FileId`. So the `FileId` is recorded again whenever it changes.
+//! Release 0.1.0 wrote only the first two lines' fields, also as format version 1.
 
 use std::io;
 use std::path::Path;

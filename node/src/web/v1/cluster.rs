@@ -131,7 +131,7 @@ fn node(member: &diagnosis::Member, health: &v1::MemberHealth, listed: &[v1::Mem
         applied: report.map(|it| it.applied_index),
     };
     let mut json = shared.json();
-    // A leader of an older release does not judge its members.
+    // Without the leader's report, no member is judged.
     if health.state() == MemberState::Unspecified {
         json["state"] = Value::Null;
     }

@@ -72,7 +72,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// When a list is too long, the error has the same limit, reason code and fields as in earlier releases.
+/// When a list is too long, the error has its limit, reason code and fields.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_list_is_refused_with_its_numbers_above_its_limit() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
