@@ -123,22 +123,12 @@ def read(status: Status) -> Answer:
     header = _header(info.metadata)
     if info.metadata.get("applied") != "no":
         return Answer(Fate.UNKNOWN, status.message, info.reason, status.code, header=header)
-    said = info.metadata.get("reach", _unsaid_reach(info.reason, status.code))
+    said = info.metadata.get("reach", "copy")
     if said == "node":
         return Answer(Fate.ELSEWHERE, status.message, info.reason, status.code, header=header)
     fields = {name: text for name, text in info.metadata.items() if name not in _HEADER_FIELDS}
     reach = _REACHES.get(said, Reach.COPY)
     return Answer(Fate.REFUSED, status.message, info.reason, status.code, fields, header, reach)
-
-
-def _unsaid_reach(reason: str, code: int) -> str:
-    """A safe reach for a refusal from an older release, which does not report one."""
-    if code == rpc.UNAVAILABLE or reason in (Reason.OVERLOADED, Reason.OTHER_CLUSTER):
-        return "node"
-    if reason in _FORGOTTEN:
-        return "forgotten"
-    is_stored = code in (rpc.INVALID_ARGUMENT, rpc.NOT_FOUND, rpc.FAILED_PRECONDITION)
-    return "outcome" if is_stored else "copy"
 
 
 def _read_bare(status: Status) -> Answer:
