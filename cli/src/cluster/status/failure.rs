@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use holdfast_node::diagnosis::are_forked;
 
-use super::{Assessment, Verdict};
+use super::{Assessment, NodeView, Verdict};
 use crate::cluster::local::chosen;
 use crate::cluster::probe::Unseen;
 use crate::cluster::service;
@@ -104,16 +104,9 @@ impl Assessment {
     }
 
     fn unreachable(&self) -> Failure {
-        let tried: Vec<String> = self
-            .nodes
-            .iter()
-            .map(|node| {
-                format!(
-                    "{}: {}",
-                    node.endpoint,
-                    node.reason.as_ref().map(Unseen::to_string).unwrap_or_default()
-                )
-            })
+        let why = |node: &NodeView| node.reason.as_ref().map(Unseen::to_string);
+        let tried: Vec<String> = (self.nodes.iter())
+            .map(|node| format!("{}: {}", node.endpoint, why(node).unwrap_or_default()))
             .collect();
         if self.nodes.iter().any(|node| matches!(node.reason, Some(Unseen::NotServing(_)))) {
             let failure = Failure::new(Code::Unreachable, "no member of a cluster answered");
