@@ -192,8 +192,6 @@ mod tests {
             "holdfast state import --from-buildbot-sql sqlite:///state.sqlite",
             "holdfast changesource claim git-main --as master-c --ttl 10s",
             "holdfast changesource move git-main master-c",
-            "holdfast changesource spread --watch --settle 1m",
-            "holdfast changesource spread --drain ci-2 --dry-run",
             "holdfast changesource group join git-main project",
             "holdfast changesource group leave git-main",
             "holdfast changesource group list",

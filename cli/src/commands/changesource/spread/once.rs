@@ -8,10 +8,11 @@ use std::time::Duration;
 use holdfast_client::Contest;
 use tokio::time::{Instant, sleep};
 
+use super::args::SpreadArgs;
+use super::drains;
 use super::report::Report;
 use super::situation::{Situation, destination, machine, obstacle, old_node};
 use super::step::{self, Ending, Step};
-use super::{SpreadArgs, drains};
 use crate::cluster::Connection;
 use crate::commands::changesource::move_progress::{GOES_ON, unknown};
 use crate::output::{Code, Failure, Outcome, Output, Progress, shell};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::SpreadArgs;
+use super::args::SpreadArgs;
 use super::situation::{Situation, machine, obstacle};
 use super::step::{Ending, Step};
 use crate::output::{Format, Output, print_json, print_line, with_schema};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast_client::{Client, Code as Status, Error, StandbyHandle, StandbyStatus};
 use tokio::time::{Instant, sleep};
 
-use super::SpreadArgs;
+use super::args::SpreadArgs;
 use super::memory::Memory;
 use super::report::Report;
 use super::situation::{Situation, old_node};
