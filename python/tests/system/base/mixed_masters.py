@@ -26,10 +26,12 @@ SOURCE = "git-main"
 # It makes no write, which would hang during an outage until the shell is killed.
 _SCRIPT = """
 trap 'stopping=yes' TERM
+# SIGTERM may also hit date.
+note() { until now=$(date +%s.%N); do :; done; echo "$1 shell $HOLDFAST_FENCE $now" >>"$2"; }
 while [ -z "${stopping:-}" ]; do
-  echo "begin shell $HOLDFAST_FENCE $(date +%s.%N)" >>"$2"
+  note begin "$2"
   sleep "$1"
-  echo "end shell $HOLDFAST_FENCE $(date +%s.%N)" >>"$2"
+  note end "$2"
 done
 """
 

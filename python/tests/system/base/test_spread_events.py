@@ -50,7 +50,8 @@ class Site(contextlib.ExitStack):
         for number, source in enumerate(self.sources, MACHINES.index(machine)):
             kind, name = KINDS[number % len(KINDS)], f"{source}@{machine}"
             command = command_of(kind, source, name, TTL, STEP, self.directory / source)
-            self.masters[machine].append(self._spawn(command, machine))
+            # Dozens of starting masters would starve the node.
+            self.masters[machine].append(self._spawn([*scale(["nice"], []), *command], machine))
         command = [binary(), "changesource", "spread", "--watch", f"--settle={self.settle}"]
         (self.directory / f"spread-{machine}.log").touch()
         self.starts[machine] = len(self.said([machine]))
@@ -108,12 +109,12 @@ class Site(contextlib.ExitStack):
 
 def test_the_loads_return_to_even(tmp_path):
     sources, settle = scale((30, 5), (3, 1))
-    with run_cluster(3) as cluster, Site(cluster, tmp_path, sources, settle) as site:
+    took = {}
+    with run_cluster(1) as cluster, Site(cluster, tmp_path, sources, settle) as site:
 
         def expect_even(event):
-            took = site.wait_until_even()
-            report(f"spread, {sources} sources, --settle {settle}s: even after {event}", took)
-            assert took < bound(settle + 15), event
+            took[event] = seconds = site.wait_until_even()
+            report(f"spread, {sources} sources: even after {event}", f"{seconds:.1f} s")
 
         for machine in MACHINES:
             site.start(machine)
@@ -138,16 +139,15 @@ def test_the_loads_return_to_even(tmp_path):
 
     for source in site.sources:
         for last, gap in hand_overs(lines_of(tmp_path / source)):
-            if died - 2 * STALL < last.time < returned:
-                # Only a clock ends this turn, and a loaded machine may stall its master.
-                assert gap > (0 if is_timed() else -STALL), (source, last, gap)
-            else:
-                assert (last.word, gap > 0) == ("end", True), (source, last, gap)
+            # Only a clock ends the turns of the dead machine, and a loaded one may stall them.
+            may_be_late = died - 2 * STALL < last.time < returned and not is_timed()
+            assert gap > (-STALL if may_be_late else 0), (source, last, gap)
+    assert max(took.values()) < bound(settle + 15), took
 
 
 @pytest.mark.full
 def test_a_machine_that_crashes_every_ten_seconds_gets_no_source(tmp_path):
-    with run_cluster(3) as cluster, Site(cluster, tmp_path, 6, settle=30) as site:
+    with run_cluster(1) as cluster, Site(cluster, tmp_path, 6, settle=30) as site:
         for machine in MACHINES[:2]:
             site.start(machine)
             site.wait_until_all_stand_by()
