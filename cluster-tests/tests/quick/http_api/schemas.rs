@@ -75,6 +75,24 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
     run(&cluster, "holdfast changesource claim hg --as a; holdfast changesource claim svn --as a")?;
     let first = caller.ask("GET /v1/changesources?limit=1&timeout=1m", &[], "")?.json()?;
     assert_eq!(first["shared_changesources"], Value::Array(Vec::new()));
+    // Later pages and single sources are read in another way than the whole list, with the same result.
+    let overdue = r#"{"master": "a", "overdue_since": 1, "limit": 600}"#;
+    cluster.succeed(&["state", "set", "holdfast.buildbot.Poll/svn", "poll", overdue])?;
+    caller.ask(
+        "POST /v1/claim?changesource=svn&master=b&turn=0123456789abcdef&ttl=1h&wait=1ms&timeout=1m",
+        &[],
+        "",
+    )?;
+    let last = |query: &str| {
+        let list =
+            caller.ask(&format!("GET /v1/changesources?timeout=1m{query}"), &[], "")?.json()?;
+        let last = list["changesources"].as_array().and_then(|it| it.last()).context("a source")?;
+        anyhow::Ok((last["poll"].clone(), last["waiters"].clone()))
+    };
+    let whole = last("")?;
+    assert!(whole.0["overdue_since_unix_ms"].is_string() && whole.1[0] == "b", "{whole:?}");
+    assert_eq!(last(&format!("&page={}", first["next"].as_str().context("next")?))?, whole);
+    assert_eq!(last("&name=svn")?, whole);
     cluster.finish().await
 }
 

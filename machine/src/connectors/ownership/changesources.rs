@@ -557,6 +557,17 @@ pub fn waiting(state: &State, namespace: &str, changesource: i64) -> Result<Vec<
     queues::SOURCES.waiting(view, namespace, &head)
 }
 
+/// Whether a lease has a place in the queue of a change source or its group. Unlike [`waiting`], reads no other place.
+pub fn has_place(
+    state: &State,
+    namespace: &str,
+    source: &ChangeSource,
+    lease: u64,
+) -> Result<bool, Fault> {
+    let head = groups::head(state.view(), namespace, source.id, source.group.as_deref())?;
+    queues::SOURCES.has_place(state.view(), namespace, &head, lease)
+}
+
 /// The first `limit` namespaces that have change sources, in order.
 pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
     SOURCES.namespaces(state.view()).take(limit).collect()

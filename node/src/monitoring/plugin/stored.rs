@@ -74,6 +74,25 @@ pub(crate) fn sources(
     Ok(sources)
 }
 
+/// The change sources in `records` alone, sorted by name. Reads the masters only to judge a poll that seems overdue.
+pub(crate) fn recorded_sources(
+    state: &State,
+    namespace: &str,
+    records: &[ChangeSource],
+) -> Result<Vec<SourceReport>, Fault> {
+    let (recorded, mut polls) = (owners(records), Polls::new());
+    for ChangeSource { name, .. } in records {
+        let found = value(state, namespace, POLL_CLASS, name, POLL_KEY)?;
+        let poll = found.and_then(|found| Poll::parse(found.value, found.mod_revision));
+        polls.extend(poll.map(|poll| (name.clone(), poll)));
+    }
+    let is_overdue = polls.values().any(|poll| poll.overdue_since_unix_ms.is_some());
+    let masters = if is_overdue { reports(state, namespace)? } else { Vec::new() };
+    let mut sources = super::sources(&masters, &recorded, polls);
+    sources.retain(|source| recorded.contains_key(source.name.as_str()));
+    Ok(sources)
+}
+
 /// A master with its records.
 pub(crate) fn report(
     state: &State,

@@ -187,8 +187,9 @@ impl Turn<'_> {
             let (stage, _) = call.checked(moves::progress(state, &call.namespace, fence, lease))?;
             return Ok(Progress::Owner { fence, is_settled: matches!(stage, Stage::Done(_)) });
         }
-        let queue = call.checked(changesources::waiting(state, &call.namespace, changesource))?;
-        Ok(if queue.contains(&lease) { Progress::Queued } else { Progress::Outside })
+        let waits =
+            call.checked(changesources::has_place(state, &call.namespace, source, lease))?;
+        Ok(if waits { Progress::Queued } else { Progress::Outside })
     }
 
     fn namespace(&self) -> String {
