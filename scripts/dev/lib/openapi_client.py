@@ -68,9 +68,9 @@ def be_a_master() -> None:
 def update_an_absent_value() -> None:
     """A rival creates the value between a 404 and the write, which must not overwrite it."""
     key: dict[str, Any] = {"object_": "generated", "key": "counter"}
-    assert "ETag" not in respond("get_value", 404, **key).headers
+    absent = respond("get_value", 404, **key).headers["ETag"]
     call("put_value", 201, **key, body=10)
-    assert call("put_value", 412, **key, body=1, if_none_match="*").code == "precondition-failed"
+    assert call("put_value", 412, **key, body=1, if_match=absent).code == "precondition-failed"
     read = respond("get_value", 200, **key)
     call("put_value", **key, body=read.parsed + 1, if_match=read.headers["ETag"])
     assert call("get_value", **key) == 11

@@ -3,6 +3,9 @@
 //! A value's tag is the revision that wrote the value. A restored cluster issues only revisions higher than any of the
 //! old cluster's. So a tag from before the restore never matches a different value.
 //!
+//! An absent value has the tag [`ABSENT`], so that a client which sends back the tag of its last answer never writes
+//! without a condition. The state machine does not know that tag: a write gets the equivalent condition with `*`.
+//!
 //! A proxy that compresses an answer marks its tag as weak. The tag still names exactly one stored value, so `If-Match`
 //! accepts it, although the standard does not.
 
@@ -13,19 +16,42 @@ use holdfast_machine::keyed::{Conditions, REVISIONS_MAX, Revisions};
 use super::error::{Error, Result};
 use super::query::digits;
 
+/// The tag of a key without a value.
+pub(super) const ABSENT: &str = "\"absent\"";
+
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Maximum length of an idempotency key in bytes, as in other APIs with this header.
 const KEY_BYTES_MAX: usize = 255;
+
+/// What a conditional header names.
+struct Named {
+    /// `None` if the request lacks the header.
+    revisions: Option<Revisions>,
+    is_absent: bool,
+}
 
 pub(super) fn etag(mod_revision: u64) -> String {
     format!("\"{mod_revision}\"")
 }
 
-pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions> {
-    let conditions = Conditions {
-        one_of: revisions(headers, &IF_MATCH)?,
-        none_of: revisions(headers, &IF_NONE_MATCH)?,
-    };
+/// The conditions of a read. They apply only to a value that exists, which [`ABSENT`] never matches.
+pub(super) fn of_read(headers: &HeaderMap) -> Result<Conditions> {
+    let (one_of, none_of) = (named(headers, &IF_MATCH)?, named(headers, &IF_NONE_MATCH)?);
+    within_limit(Conditions { one_of: one_of.revisions, none_of: none_of.revisions })
+}
+
+/// The conditions of a write. [`ABSENT`] in one header means `*` in the other.
+pub(super) fn of_write(headers: &HeaderMap) -> Result<Conditions> {
+    let (matched, unmatched) = (named(headers, &IF_MATCH)?, named(headers, &IF_NONE_MATCH)?);
+    let one_of = matched.revisions.filter(|_| !matched.is_absent);
+    let none_of = unmatched.revisions.filter(|_| !unmatched.is_absent);
+    within_limit(Conditions {
+        one_of: one_of.or(unmatched.is_absent.then_some(Revisions::Any)),
+        none_of: matched.is_absent.then_some(Revisions::Any).or(none_of),
+    })
+}
+
+fn within_limit(conditions: Conditions) -> Result<Conditions> {
     let listed = conditions.listed();
     if listed > REVISIONS_MAX {
         let cause = format!("the conditions list {listed} tags; the limit is {REVISIONS_MAX}");
@@ -34,25 +60,34 @@ pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions> {
     Ok(conditions)
 }
 
-/// Parses a conditional header into the revisions that it matches.
-fn revisions(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Revisions>> {
+fn named(headers: &HeaderMap, name: &HeaderName) -> Result<Named> {
     let lines: Vec<&[u8]> = headers.get_all(name).iter().map(|line| line.as_bytes()).collect();
     if lines.is_empty() {
-        return Ok(None);
+        return Ok(Named { revisions: None, is_absent: false });
     }
     let list = String::from_utf8_lossy(&lines.join(&b',')).into_owned();
     if list.trim() == "*" {
-        return Ok(Some(Revisions::Any));
+        return Ok(Named { revisions: Some(Revisions::Any), is_absent: false });
     }
     let Some(tags) = tags(&list).filter(|tags| !tags.is_empty()) else {
         let help = "send *, or the ETag of the value with its quotes, such as \"12\"";
         return Err(Error::bad_request(format!("{name} is not a list of entity tags"), help));
     };
+    let is_absent = tags.iter().any(|tag| is_absent(tag));
+    if is_absent && tags.len() > 1 {
+        let cause = format!("{name} lists {ABSENT} beside other tags");
+        return Err(Error::bad_request(cause, "send only the tag of your last read"));
+    }
     let revision = |tag: &str| digits(tag).filter(|it| it.to_string() == tag);
-    Ok(Some(Revisions::Listed(tags.into_iter().filter_map(revision).collect())))
+    let revisions = Revisions::Listed(tags.into_iter().filter_map(revision).collect());
+    Ok(Named { revisions: Some(revisions), is_absent })
 }
 
-/// Each tag of a list, weak or not. A number may lack its quotes, because shells remove quotes.
+fn is_absent(tag: &str) -> bool {
+    tag == ABSENT.trim_matches('"')
+}
+
+/// Each tag of a list, weak or not. Our own tags may lack their quotes, because shells remove quotes.
 fn tags(mut list: &str) -> Option<Vec<&str>> {
     let mut tags = Vec::new();
     loop {
@@ -64,7 +99,7 @@ fn tags(mut list: &str) -> Option<Vec<&str>> {
         let (tag, rest) = match weak.unwrap_or(list).strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,
             None => Some(list.split_at(list.find([' ', '\t', ',']).unwrap_or(list.len())))
-                .filter(|(tag, _)| digits(tag).is_some())?,
+                .filter(|(tag, _)| digits(tag).is_some() || is_absent(tag))?,
         };
         tags.push(tag);
         list = rest.trim_start();
@@ -99,19 +134,33 @@ mod tests {
     // guarantee: http-matches-openapi
     #[test]
     fn tags_name_revisions() -> Result<()> {
-        let one_of = |lines: &[&str]| conditions(&headers("if-match", lines)).map(|it| it.one_of);
+        let one_of = |lines: &[&str]| of_write(&headers("if-match", lines)).map(|it| it.one_of);
         let listed = |all: &[u64]| Some(Revisions::Listed(all.to_vec()));
         assert_eq!(one_of(&[])?, None);
         assert_eq!(one_of(&["*"])?, Some(Revisions::Any));
         assert_eq!(one_of(&["\"1\" ,, \"a,b\",2", "\"3\""])?, listed(&[1, 2, 3]));
         assert_eq!(one_of(&["\"01\", \"+1\", \"\""])?, listed(&[]), "none can match");
         assert_eq!(one_of(&["W/\"1\""])?, listed(&[1]), "as nginx with gzip passes it on");
-        let weak = conditions(&headers("if-none-match", &["W/\"1\""]))?;
+        let weak = of_write(&headers("if-none-match", &["W/\"1\""]))?;
         assert_eq!(weak.none_of, listed(&[1]));
         for bad in ["", ",", "\"1", "abc", "W/1", "\"1\" \"2\"", "\"1\"x", "*, \"1\""] {
             assert!(one_of(&[bad]).is_err(), "{bad:?}");
         }
         assert!(one_of(&["1"; 64]).is_ok() && one_of(&["1"; 65]).is_err());
+        Ok(())
+    }
+
+    // guarantee: http-matches-openapi
+    #[test]
+    fn the_tag_of_an_absent_value_is_a_star_in_the_other_header() -> Result<()> {
+        for (name, other) in [("if-match", "if-none-match"), ("if-none-match", "if-match")] {
+            for tag in [ABSENT, "W/\"absent\"", "absent"] {
+                assert_eq!(of_write(&headers(name, &[tag]))?, of_write(&headers(other, &["*"]))?);
+            }
+            assert!(of_write(&headers(name, &[ABSENT, "\"1\""])).is_err());
+        }
+        let read = of_read(&headers("if-match", &[ABSENT]))?;
+        assert!(!read.is_one_of(Some(1)) && read.is_none_of(Some(1)), "412, and not 304");
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use crate::monitoring::schema::{self, number};
 
 pub(super) async fn get(call: Call) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
-    let conditions = headers::conditions(&call.head.headers)?;
+    let conditions = headers::of_read(&call.head.headers)?;
     let render = |state: &State| {
         let found = call.value(&object, state, &key)?.ok_or_else(|| no_key(&object, &key))?;
         let mod_revision = Some(found.mod_revision);
@@ -129,7 +129,7 @@ fn reading(call: &Call) -> Option<Check> {
 
 async fn write(call: &Call, deletes: bool) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
-    let conditions = headers::conditions(&call.head.headers)?;
+    let conditions = headers::of_write(&call.head.headers)?;
     call.query.apart("lock", &["changesource"])?;
     let (lock, source) = (call.query.name("lock")?, call.query.name("changesource")?);
     let token = match (lock.is_some() || source.is_some(), call.query.any_number("fence")?) {
@@ -205,7 +205,7 @@ fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
     let Some(present) = mod_revision else {
         let help = "create it with If-None-Match: *";
         let error = refuse(Reason::Absent, "the key has no value".to_owned(), help);
-        return error.field("mod_revision", Value::Null);
+        return error.field("mod_revision", Value::Null).header(ETAG, headers::ABSENT);
     };
     let error = if conditions.is_one_of(mod_revision) {
         let help = "use that value, or replace it with If-Match and its ETag";
@@ -234,4 +234,5 @@ fn no_key(object: &ObjectName, key: &str) -> Error {
         format!("{object} has no key {key}"),
         "/v1/state/keys lists the keys of an object",
     )
+    .header(ETAG, headers::ABSENT)
 }
