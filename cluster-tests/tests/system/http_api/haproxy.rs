@@ -5,17 +5,19 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use holdfast_cluster_tests::{Cluster, NodeProcess, ports};
+use holdfast_cluster_tests::ports::{self, Port};
+use holdfast_cluster_tests::{Cluster, NodeProcess};
 
 use super::Caller;
 use super::expect;
 use super::manual::blocks;
+use super::proxies::placed;
 
 pub(super) const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// Dropping it ends the process.
 pub(super) struct Haproxy {
-    process: NodeProcess,
+    pub(super) process: NodeProcess,
     socket: PathBuf,
 }
 
@@ -24,7 +26,7 @@ impl Haproxy {
         let dir = cluster.dir();
         let (config, socket) = (dir.join("haproxy.cfg"), dir.join("haproxy.sock"));
         let head =
-            format!("global\n maxconn 20\n nbthread 1\n stats socket {}\n", socket.display());
+            format!("global\n maxconn 100\n nbthread 1\n stats socket {}\n", socket.display());
         let defaults = "defaults\n timeout connect 60s\n timeout server 60s\n timeout client 60s\n";
         std::fs::write(&config, format!("{head}{defaults}{sections}\n"))?;
         let args = vec!["-f".to_owned(), config.display().to_string()];
@@ -50,7 +52,8 @@ impl Haproxy {
 
 pub(super) async fn follows_the_lock(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let port = ports::reserve(1)?.remove(0);
-    let proxy = Haproxy::start(cluster, &recipe(cluster, caller, port.number())?)?;
+    let proxy =
+        Haproxy::start(cluster, &recipe(cluster, caller, &cluster.endpoints(), &port, "")?)?;
     for (holder, other) in [("a", "b"), ("b", "a")] {
         let taken =
             expect(caller, 200, &format!("POST /v1/lock?name=db&ttl=1h&label={holder}"), &[], "")?;
@@ -85,24 +88,26 @@ async fn outlasts_a_restart(cluster: &Cluster, proxy: &Haproxy) -> anyhow::Resul
     Ok(())
 }
 
-/// The manual's configuration, with the addresses of this cluster, and with times for a busy machine.
-fn recipe(cluster: &Cluster, caller: &Caller, port: u16) -> anyhow::Result<String> {
-    let [plain, secured] = &blocks("haproxy")?[..] else { anyhow::bail!("not two blocks") };
-    let lines = plain.lines().filter(|line| !line.is_empty()).map(|line| {
-        secured
-            .lines()
-            .find(|longer| caller.ca.is_some() && longer.starts_with(line))
-            .unwrap_or(line)
-    });
-    let mut text = Vec::from_iter(lines).join("\n").replace("7479", &port.to_string());
-    for nth in 0..3 {
-        let (host, node) = (format!("10.0.0.{}", nth + 1), cluster.endpoint(nth % cluster.size()));
-        text = text.replace(&format!("{host}:7480"), &node).replace(&format!("{host}:5432"), &node);
-    }
-    Ok(text
+/// The manual's sections whose names begin with `only`, in front of `nodes`, and with times for a busy machine.
+pub(super) fn recipe(
+    cluster: &Cluster,
+    caller: &Caller,
+    nodes: &[String],
+    port: &Port,
+    only: &str,
+) -> anyhow::Result<String> {
+    let (secured, plain): (Vec<_>, Vec<_>) =
+        blocks("haproxy")?.into_iter().partition(|block| block.starts_with(' '));
+    let lines =
+        plain.iter().filter(|it| it.starts_with(only)).flat_map(|it| it.lines()).map(|line| {
+            let longer =
+                secured.iter().find(|longer| caller.ca.is_some() && longer.starts_with(line));
+            longer.map_or(line, |longer| longer.trim_end())
+        });
+    Ok(placed(&Vec::from_iter(lines).join("\n"), cluster, caller, nodes, port)?
         .replace("inter 2s", "inter 300ms")
-        .replace("server 1500ms", "server 60s")
+        .replace("server 1500ms if", "server 60s if")
         .replace("check 10s", "check 60s")
-        .replace("TOKEN", caller.token.as_deref().unwrap_or_default())
-        .replace("ci.ca.pem", &cluster.dir().join("ci.ca.pem").to_string_lossy()))
+        .replace("option httpchk GET", "timeout check 60s\n option httpchk GET")
+        .replace("TOKEN", caller.token.as_deref().unwrap_or_default()))
 }

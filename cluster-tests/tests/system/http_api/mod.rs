@@ -1,4 +1,4 @@
-//! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy and Prometheus, and with bad input.
+//! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy, nginx and Prometheus, and with bad input.
 // guarantee: http-matches-openapi, no-cross-site-access
 
 mod bad_input;
@@ -11,6 +11,8 @@ mod haproxy;
 mod http2;
 mod manual;
 mod many_masters;
+mod proxies;
+mod proxy_faults;
 mod tools;
 mod waiting;
 mod web_sites;

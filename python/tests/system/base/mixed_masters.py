@@ -61,7 +61,7 @@ class Line(NamedTuple):
 def http_example() -> str:
     """The master of the HTTP guide."""
     guide = (ROOT / "docs/guides/http.md").read_text()
-    (program,) = re.findall(r"```js\n(.*?)```", guide, re.DOTALL)
+    (program,) = re.findall(r"as `master.mjs`.*?```js\n(.*?)```", guide, re.DOTALL)
     return str(program)
 
 
