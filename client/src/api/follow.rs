@@ -1,8 +1,7 @@
 //! Follows the values of one state object, through outages and lost history.
 //!
 //! A `Follower` lists the values that are newer than its position, sorts them by revision, and then watches from the
-//! revision of that list. It lists again whenever the watch ends as compacted. A *cursor* is the text
-//! `CLUSTER:NAMESPACE:OBJECT:REVISION`, in every client library.
+//! revision of that list. It lists again whenever the watch ends as compacted.
 //!
 //! Invariants:
 //! - Batches have rising revisions, and all come from one cluster.
@@ -15,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use holdfast_proto::cursor::{Cursors, Refused};
 use holdfast_proto::v1::Reason;
 use tonic::Code;
 
@@ -57,9 +57,9 @@ pub struct Follower {
     client: Client,
     turn_end: TurnEnd,
     object: i64,
-    /// The namespace and the object, as a cursor names them.
-    subject: String,
+    /// Both are `None` until the first answer.
     cluster: Option<ClusterId>,
+    cursors: Option<Cursors>,
     /// Everything up to this revision is delivered or ready.
     position: u64,
     keys: BTreeSet<String>,
@@ -103,18 +103,12 @@ impl State {
     /// last batch that was handled. If it is `None` or empty, it begins with the oldest value.
     #[must_use]
     pub fn follow(&self, object: i64, after: Option<&str>) -> Follower {
-        let namespace = Some(self.client.namespace()).filter(|name| !name.is_empty());
-        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        let namespace: String = namespace.unwrap_or("default").bytes().map(escape).collect();
         Follower {
             client: self.client.with_linearizable_reads(),
             turn_end: self.turn_end.clone(),
             object,
-            subject: format!("{namespace}:{object}"),
             cluster: None,
+            cursors: None,
             position: 0,
             keys: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -190,7 +184,7 @@ impl Follower {
             return None;
         }
         let revision = self.empty.take().or(self.ready.front().map(|(at, ..)| *at))?;
-        let cursor = format!("{}:{}:{revision}", self.cluster.as_ref()?, self.subject);
+        let cursor = self.cursors.as_ref()?.at(revision);
         let count = self.ready.partition_point(|(at, ..)| *at == revision);
         let values = self.ready.drain(..count).map(|(_, name, value)| (name, value)).collect();
         Some(Batch { revision, values, cursor, after_gap: std::mem::take(&mut self.is_after_gap) })
@@ -215,13 +209,15 @@ impl Follower {
             Phase::Starting { after } => {
                 let newest = self.reading.run(|| page("", 1)).await?.revision;
                 let cluster = self.client.cluster_id().unwrap_or_default();
+                let namespace = Some(self.client.namespace()).filter(|name| !name.is_empty());
+                let cursors = Cursors::new(&cluster, namespace.unwrap_or("default"), self.object);
                 if after.is_empty() {
                     self.phase = Phase::Listing(Scan::default());
                 } else {
-                    let revision = revision_of(after, &cluster, &self.subject, newest)?;
+                    let revision = cursors.revision_of(after, newest).map_err(|it| refusal(&it))?;
                     self.watch_after(revision);
                 }
-                self.cluster = Some(cluster.into());
+                (self.cluster, self.cursors) = (Some(cluster.into()), Some(cursors));
             }
             Phase::Listing(scan) => {
                 let after = scan.keys.last().map_or("", String::as_str);
@@ -290,28 +286,15 @@ impl Follower {
     }
 }
 
-/// Checks a cursor against the cluster, the subject and the cluster's newest revision. Returns the cursor's revision.
-fn revision_of(cursor: &str, cluster: &str, subject: &str, newest: u64) -> Result<u64, Error> {
-    let bad = |message| Error::refused(Reason::BadCursor, Code::InvalidArgument, message, &[]);
-    let malformed = || bad(format!("the cursor {cursor:?} is malformed"));
-    let [meant, namespace, object, revision] = Vec::from_iter(cursor.split(':'))[..] else {
-        return Err(malformed());
-    };
-    let is_uuid = meant.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-        && meant.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'));
-    let revision = revision.parse().ok().filter(|_| is_uuid).ok_or_else(malformed)?;
-    if meant != cluster {
-        let message =
-            format!("the cursor is of cluster {meant}, not {cluster}; start again without it");
-        let fields = [("meant", meant), ("present", cluster)];
-        return Err(Error::refused(
-            Reason::OtherCluster,
-            Code::FailedPrecondition,
-            message,
-            &fields,
-        ));
+fn refusal(refused: &Refused) -> Error {
+    let message = refused.to_string();
+    match refused {
+        Refused::Malformed(_) | Refused::OtherObject(_) => {
+            Error::refused(Reason::BadCursor, Code::InvalidArgument, message, &[])
+        }
+        Refused::OtherCluster { meant, present } => {
+            let fields = [("meant", meant.as_str()), ("present", present.as_str())];
+            Error::refused(Reason::OtherCluster, Code::FailedPrecondition, message, &fields)
+        }
     }
-    let fits = subject.split_once(':') == Some((namespace, object)) && revision <= newest;
-    fits.then_some(revision)
-        .ok_or_else(|| bad(format!("{cursor:?} is not a cursor of this object")))
 }

@@ -35,7 +35,7 @@ enum Applied {
 }
 
 /// Why the node ended a watch.
-pub(super) enum WatchEnded {
+pub(crate) enum WatchEnded {
     /// This node has discarded changes that the watch asked for. The node's history starts at revision `oldest`.
     Compacted {
         oldest: u64,
@@ -266,7 +266,7 @@ impl Node {
         self.status_here(failure)
     }
 
-    pub(super) fn watch_ended(&self, ended: WatchEnded) -> Status {
+    pub(crate) fn watch_ended(&self, ended: WatchEnded) -> Status {
         let (code, reason, message, fields) = match ended {
             WatchEnded::Compacted { oldest } => return self.compacted(oldest),
             WatchEnded::SlowReader { last } => (
@@ -320,7 +320,7 @@ impl Node {
     }
 
     /// Builds the error that ends a stream, such as an export or a listing, when the client reads too slowly.
-    pub(super) fn cut_off(&self, what: &str) -> Status {
+    pub(crate) fn cut_off(&self, what: &str) -> Status {
         let message = format!("the {what} was read too slowly and was closed; start it again");
         self.rejected(Code::ResourceExhausted, Reason::SlowReader, message)
     }

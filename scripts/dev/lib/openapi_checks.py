@@ -40,7 +40,10 @@ def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
     query = case.query if isinstance(case.query, dict) else {}
     if is_within(query.get("ttl"), 500, MILLIS["h"]):
         query["ttl"] = "1h"
-    if is_within(query.get("wait"), 0, MILLIS["h"]) or ("after" in query and not query.get("wait")):
+    if case.path == "/v1/state/follow":
+        # A stream has no end, so only refusals can be checked here.
+        query["after"] = f"x{query.get('after', '')}"
+    elif is_within(query.get("wait"), 0, MILLIS["h"]) or ("after" in query and not query.get("wait")):
         query["wait"] = "0s"
     if is_within(query.get("timeout"), 10, 5000):
         query["timeout"] = "5s"

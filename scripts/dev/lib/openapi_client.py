@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import uuid
 from importlib import import_module
@@ -77,7 +78,21 @@ def update_an_absent_value() -> None:
     print("ok: a generated client keeps a rival's value after a 404")
 
 
+def follow_an_object() -> None:
+    """Generated calls read an answer to its end, so a stream needs the HTTP client below them."""
+    call("put_value", 201, object_="followed", key="k", body=1)
+    http = CLIENT.get_httpx_client()
+    with http.stream("GET", "/v1/state/follow", params={"object": "followed"}) as answer:
+        data = next(line for line in answer.iter_lines() if line.startswith("data: "))
+    batch = import_module("generated.models").Batch.from_dict(json.loads(data[len("data: ") :]))
+    assert [(item.key, item.value) for item in batch.items] == [("k", "1")]
+    assert not batch.additional_properties
+    assert call("follow_values", 404, object_="unknown", after=batch.cursor).code == "absent"
+    print("ok: a generated client reads a batch of a stream")
+
+
 if __name__ == "__main__":
     use_a_lock()
     be_a_master()
     update_an_absent_value()
+    follow_an_object()

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use holdfast_client::{Batch, Error, Reason};
-use serde_json::{Value, json};
+use holdfast_node::schema;
+use serde_json::json;
 
 use super::source::Source;
 use crate::cluster::Connection;
-use crate::output::{Exit, Format, Outcome, Output, bytes_json, bytes_line, leave_with_reader};
+use crate::output::{Exit, Format, Outcome, Output, bytes_line, leave_with_reader};
 use crate::words::ObjectName;
 
 /// How often an object that does not exist yet is looked up.
@@ -76,18 +77,10 @@ fn print(Batch { revision, values, cursor, after_gap, .. }: &Batch, output: Outp
         Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
         None => format!("{revision}  {key}  deleted"),
     });
-    let items = values
-        .iter()
-        .map(|(key, value)| json!({ "key": key, "value": value.as_deref().map(bytes_json) }));
+    let values = values.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
     // As in a watch, `-o json` prints one object per line too.
     let format = if output.format == Format::Text { Format::Text } else { Format::Jsonl };
     Output { format }.answer_lines(lines.chain([format!("cursor  {cursor}")]), || {
-        json!({
-            "schema": "holdfast.state.follow/v1",
-            "revision": revision.to_string(),
-            "cursor": cursor,
-            "after_gap": after_gap,
-            "items": Value::from_iter(items),
-        })
+        json!(schema::state::Batch::new(*revision, cursor, *after_gap, values))
     });
 }

@@ -2,6 +2,7 @@
 // guarantee: http-matches-openapi, no-cross-site-access
 
 pub(crate) mod claims;
+pub(crate) mod follow;
 pub(crate) mod roles;
 mod schemas;
 mod values;
@@ -70,6 +71,11 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
+/// A connection, with or without TLS.
+trait Transport: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Transport for T {}
+
 impl Caller {
     /// Creates a caller for node `index`. If the cluster has a credential, the caller uses it.
     pub(crate) fn of(cluster: &Cluster, index: usize) -> Caller {
@@ -93,18 +99,17 @@ impl Caller {
         self.send(&format!("{head}\r\n{body}")).with_context(|| format!("{line:.200} {headers:?}"))
     }
 
-    pub(crate) fn send(&self, request: &str) -> anyhow::Result<Answer> {
+    fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
         let stream = TcpStream::connect(&self.endpoint)?;
         stream.set_read_timeout(Some(HANG))?;
         stream.set_nodelay(true)?;
-        let bytes = match &self.ca {
-            None => exchange(stream, request),
-            Some(ca) => {
-                let (config, name) = (Arc::new(tls::trusting(ca)?), "localhost".try_into()?);
-                let connection = rustls::ClientConnection::new(config, name)?;
-                exchange(rustls::StreamOwned::new(connection, stream), request)
-            }
-        }?;
+        let Some(ca) = &self.ca else { return Ok(Box::new(stream)) };
+        let (config, name) = (Arc::new(tls::trusting(ca)?), "localhost".try_into()?);
+        Ok(Box::new(rustls::StreamOwned::new(rustls::ClientConnection::new(config, name)?, stream)))
+    }
+
+    pub(crate) fn send(&self, request: &str) -> anyhow::Result<Answer> {
+        let bytes = exchange(self.connect()?, request)?;
         let text = String::from_utf8_lossy(&bytes);
         let (head, body) = text.split_once("\r\n\r\n").context("no end of the headers")?;
         let status = head.split(' ').nth(1).context("no status")?.parse()?;

@@ -18,7 +18,7 @@ enum May {
 
 /// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
 /// order. `FENCE` is a placeholder for the last fence.
-const REQUESTS: [(May, &str); 20] = [
+const REQUESTS: [(May, &str); 21] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
     (May::SeeCluster, "GET /v1/members"),
@@ -29,6 +29,7 @@ const REQUESTS: [(May, &str); 20] = [
     (May::Read, "GET /v1/lock?name=secret"),
     (May::Read, "GET /v1/holder?lock=secret&label=secret"),
     (May::Read, "GET /v1/state/objects?"),
+    (May::Read, "GET /v1/state/follow?object=o"),
     (May::Read, "GET /v1/state/keys?object=o"),
     (May::Read, "GET /v1/state?object=o&key=k"),
     (May::Write, "DELETE /v1/state?object=o&key=k"),
@@ -91,6 +92,10 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
         if line.contains('?') {
             line += if line.ends_with('?') { "namespace=jobs" } else { "&namespace=jobs" };
         }
+        let is_stream = line.contains("/follow?");
+        if is_stream && may >= needs {
+            line = line.replace("GET", "HEAD");
+        }
         let body = if line.starts_with("PUT") { "\"hidden\"" } else { "" };
         let answer = caller.ask(&line, &[], body)?;
         if may >= needs {
@@ -107,7 +112,7 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
             let mut others = vec![format!("HEAD {target}")];
             if target.starts_with("/v1/holder") {
                 others.push(format!("OPTIONS {target}"));
-            } else if needs == May::Read {
+            } else if needs == May::Read && !is_stream {
                 others.extend(["after=0", "local=true"].map(|more| format!("{line}&{more}")));
             }
             for line in others {

@@ -21,6 +21,7 @@ use super::Caller;
 use super::crowd::{Crowd, request};
 use super::expect;
 use crate::quick::http_api::claims::{QUEUE, Turn};
+use crate::quick::http_api::follow::Stream;
 use crate::support::raw::refused;
 use crate::support::wire::{Answer, Wire};
 use crate::system::grpc::oversized::memory::{Cgroup, Peak};
@@ -75,6 +76,34 @@ async fn a_used_up_budget_refuses_large_calls_and_passes_small_ones() -> anyhow:
     site.in_flight(0).await?;
     assert_eq!(caller.ask("GET /v1/locks", &[&long_head], "")?.status, 200);
     expect(caller, 200, &format!("PUT {VALUE}"), &[], &large('b'))?;
+    site.cluster.finish().await
+}
+
+// guarantee: follow, bounded-watch-history
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_above_the_budget_is_followed_and_a_slow_reader_is_cut_off() -> anyhow::Result<()>
+{
+    let Some(site) = Site::start(1, &LIMIT_BYTES.to_string()).await? else { return Ok(()) };
+    // The quota is as large as the budget, but an event has two bytes for each backslash.
+    let (values, value) = (2 + BUDGET_MIB / 2, large('\\'));
+    for key in 2..values {
+        expect(&site.caller, 201, &format!("PUT {VALUE}-{key}&raw=true"), &[], &value)?;
+    }
+    let mut slow = Stream::open(&site.caller, "object=o", "")?;
+    let mut quick = Stream::open(&site.caller, "object=o", "")?;
+    for _ in 0..values {
+        ensure!(quick.data()?.len() > MIB);
+    }
+    let in_flight = async || {
+        let page = Exposition::of(&site.cluster, site.leader).await.ok()?;
+        page.value("holdfast_in_flight_bytes").filter(|bytes| *bytes >= MIB as f64)
+    };
+    site.cluster.wait("the unread events count", in_flight).await?;
+    site.in_flight(0).await?;
+    ensure!((0..values).any(|_| slow.data().is_err()), "the slow reader was waited for");
+    // The other stream has outlasted the first deadline of its connection.
+    expect(&site.caller, 200, &format!("PUT {VALUE}"), &[], "1")?;
+    quick.data()?;
     site.cluster.finish().await
 }
 

@@ -5,6 +5,7 @@ mod bad_input;
 mod budget;
 mod claim_faults;
 mod claim_repeats;
+mod consumers;
 mod crowd;
 mod faults;
 mod haproxy;

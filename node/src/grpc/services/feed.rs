@@ -1,4 +1,5 @@
-//! Streaming responses for exports, listings, loads, backups and watches. A spawned task produces each stream.
+//! Streaming responses for exports, listings, loads, backups, watches and `/v1/state/follow`. A spawned task produces
+//! each stream.
 //!
 //! The task hands the connection one response at a time. If the client leaves a response unread for too long, the task
 //! ends the stream, so that no client can keep an old snapshot in memory. The client then gets the responses already
@@ -26,11 +27,11 @@ const UNREAD_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES: usize = 256 << 10;
 
 /// The receiving end of a response stream, which a service returns to tonic.
-pub(super) type Responses<T> = BoxStream<'static, Result<T>>;
+pub(crate) type Responses<T> = BoxStream<'static, Result<T>>;
 
 /// The sending end of a stream.
-pub(super) struct Feed<T> {
-    pub(super) node: Arc<Node>,
+pub(crate) struct Feed<T> {
+    pub(crate) node: Arc<Node>,
     /// The kind of stream, such as "backup". It appears in the error for a client that reads too slowly.
     what: &'static str,
     responses: mpsc::Sender<Result<(T, Share)>>,
@@ -50,7 +51,7 @@ pub(super) struct Batches<'a, T, I> {
 type Pack<T, I> = fn(Header, Vec<I>, bool) -> T;
 
 /// Spawns `run` to produce a stream's responses. If `run` fails, the stream ends with that error.
-pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
+pub(crate) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
     node: Arc<Node>,
     what: &'static str,
     run: impl FnOnce(Feed<T>) -> F,
@@ -80,7 +81,7 @@ impl<T: prost::Message> Feed<T> {
     }
 
     /// Sends a response that has its share. Returns the error from `slow` if the client does not read in time.
-    pub(super) async fn send_or(
+    pub(crate) async fn send_or(
         &self,
         response: T,
         share: Share,
@@ -94,7 +95,7 @@ impl<T: prost::Message> Feed<T> {
     }
 
     /// Waits until the client has cancelled the call or disconnected.
-    pub(super) async fn closed(&self) -> Status {
+    pub(crate) async fn closed(&self) -> Status {
         self.responses.closed().await;
         reader_gone()
     }

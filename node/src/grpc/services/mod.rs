@@ -18,7 +18,7 @@ mod changesources;
 mod cluster;
 mod download;
 mod export;
-mod feed;
+pub(crate) mod feed;
 pub(super) mod health;
 pub(crate) mod join;
 mod locks;
@@ -35,7 +35,7 @@ mod trust;
 mod upload;
 pub(crate) mod waiting;
 mod watch;
-mod watched_ids;
+pub(crate) mod watched_ids;
 
 use std::sync::Arc;
 

@@ -13,11 +13,11 @@ use crate::grpc::status::WatchEnded;
 use crate::raft::history::watchers::{Filter, Kind};
 
 /// The objects, masters and change sources that a watch names.
-pub(super) struct WatchedIds(Vec<Id>);
+pub(crate) struct WatchedIds(Vec<Id>);
 
 impl WatchedIds {
     /// Finds the ids in `filters`, and adds a filter for the removal of each.
-    pub(super) fn add_to(filters: &mut Vec<Filter>) -> WatchedIds {
+    pub(crate) fn add_to(filters: &mut Vec<Filter>) -> WatchedIds {
         let (mut ids, mut removals) = (Vec::new(), Vec::new());
         for filter in filters.iter().filter(|filter| filter.id != 0) {
             let id = filter.id.cast_signed();
@@ -37,7 +37,7 @@ impl WatchedIds {
     }
 
     /// The watched id that an event removes. The event must be of the watch's namespace.
-    pub(super) fn removed_by(&self, event: &Event) -> Option<Id> {
+    pub(crate) fn removed_by(&self, event: &Event) -> Option<Id> {
         let Event::Removed(removal::Event { gone: Gone::Id(id), .. }) = event else { return None };
         self.0.contains(id).then_some(*id)
     }

@@ -36,6 +36,8 @@ pub const OBJECTS: &str = "holdfast.objects/v1";
 pub const STATE: &str = "holdfast.state/v1";
 /// The answer [`state::Object::deleted`].
 pub const STATE_DEL: &str = "holdfast.state.del/v1";
+/// A [`state::Batch`].
+pub const STATE_FOLLOW: &str = "holdfast.state.follow/v1";
 /// The answer [`state::Object::set`].
 pub const STATE_SET: &str = "holdfast.state.set/v1";
 /// A [`cluster::Status`].

@@ -6,6 +6,7 @@
 //! Invariant: a request never keeps waiting after a change. If the node cannot tell whether there was a change, it
 //! responds with 410 or 503.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode};
@@ -13,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::removal::Gone;
 use holdfast_machine::{Event, State, grouped, values};
 use holdfast_proto::v1::Reason;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::answer::REVISION;
 use super::call::Call;
@@ -38,7 +39,7 @@ const MEMORY_BYTES_EACH: u64 = 128 << 10;
 
 /// Limits how many requests wait for a change or a lock at once.
 pub(super) struct Waiting {
-    places: Semaphore,
+    places: Arc<Semaphore>,
     max: usize,
 }
 
@@ -120,12 +121,12 @@ impl Waiting {
     pub(super) fn new(memory_limit_bytes: Option<u64>) -> Waiting {
         let fit = memory_limit_bytes.and_then(|it| usize::try_from(it / MEMORY_BYTES_EACH).ok());
         let max = fit.unwrap_or(WAITING_MAX).min(WAITING_MAX);
-        Waiting { places: Semaphore::new(max), max }
+        Waiting { places: Arc::new(Semaphore::new(max)), max }
     }
 
     /// Takes the permit that a request needs in order to wait. Fails if too many requests are already waiting.
-    pub(super) fn place(&self) -> Result<SemaphorePermit<'_>> {
-        self.places.try_acquire().map_err(|_| {
+    pub(super) fn place(&self) -> Result<OwnedSemaphorePermit> {
+        Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
             Error::overloaded(format!(
                 "{} requests are already waiting (the limit)",
                 grouped(self.max)

@@ -1,0 +1,45 @@
+//! Writes Server-Sent Events (HTML Standard, section 9.2).
+
+use axum::body::Bytes;
+use holdfast_proto::cursor::Cursors;
+
+use crate::monitoring::schema::state::Batch;
+
+/// The batches of one stream that have not been sent yet.
+pub(super) struct Events {
+    cursors: Cursors,
+    /// Whether the next batch is the first after a gap.
+    pub(super) is_after_gap: bool,
+    text: Vec<u8>,
+}
+
+/// A line that consumers ignore. `text` must have no line break.
+pub(super) fn comment(text: &str) -> Bytes {
+    format!(": {text}\n\n").into()
+}
+
+impl Events {
+    pub(super) fn new(cursors: Cursors) -> Events {
+        Events { cursors, is_after_gap: false, text: Vec::new() }
+    }
+
+    /// Adds the batch of a revision. A deleted key has no value.
+    pub(super) fn add(&mut self, revision: u64, values: &[(&str, Option<&[u8]>)]) {
+        let (cursor, after_gap) =
+            (self.cursors.at(revision), std::mem::take(&mut self.is_after_gap));
+        for part in ["id: ", &cursor, "\ndata: "] {
+            self.text.extend_from_slice(part.as_bytes());
+        }
+        let batch = Batch::new(revision, &cursor, after_gap, values.iter().copied());
+        serde_json::to_writer(&mut self.text, &batch).expect("a batch has only texts as keys");
+        self.text.extend_from_slice(b"\n\n");
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    pub(super) fn take(&mut self) -> Bytes {
+        std::mem::take(&mut self.text).into()
+    }
+}
