@@ -40,7 +40,7 @@ fn the_latest_start_of_each_node_is_remembered() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = open(temp.path());
     let file = temp.path().join("HEARD");
-    let heard = HeardOf { incarnation: u64::MAX, starts: 3, nonce: 5, had: None };
+    let heard = HeardOf { incarnation: u64::MAX, starts: 3, nonce: 5, durable: None };
     assert_eq!(dir.heard(2), None);
     dir.hear(2, heard).expect("write");
     let modified = || fs::metadata(&file).expect("look").modified().expect("a time");
@@ -63,7 +63,7 @@ fn damaged_records_are_refused() {
         let temp = tempfile::tempdir().expect("a directory");
         let dir = open(temp.path());
         dir.begin_life().expect("begin");
-        dir.hear(2, HeardOf { incarnation: 1, starts: 1, nonce: 1, had: None }).expect("write");
+        dir.hear(2, HeardOf { incarnation: 1, starts: 1, nonce: 1, durable: None }).expect("write");
         drop(dir);
         let file = temp.path().join(name);
         let text = fs::read_to_string(&file).expect("read");
