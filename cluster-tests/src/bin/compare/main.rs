@@ -9,6 +9,7 @@
 mod delays;
 mod etcd;
 mod figure;
+mod follow;
 mod idle;
 mod load;
 mod masters;
@@ -32,6 +33,12 @@ enum Kind {
     /// Makes this many writes, and measures the delay until a watcher sees the last write.
     Watch(u64),
     Lock,
+    /// A consumer over HTTP gets the changes that it has missed.
+    CatchUp,
+    /// Many consumers over HTTP get paced writes.
+    Consumers,
+    /// A consumer over HTTP starts on this many keys.
+    FirstStart(u64),
     Idle,
     Frozen,
     /// The failover of a script master.
@@ -55,12 +62,16 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 32] = [
+const ROWS: [Row; 36] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
     ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(1))),
     ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(16))),
+    ("follow", "HTTP consumer, 100,000 changes behind", Kind::CatchUp),
+    ("follow", "1,000 HTTP consumers of 100 writes a second", Kind::Consumers),
+    ("follow-start", "new HTTP consumer of 100,000 keys", Kind::FirstStart(MILLION / 10)),
+    ("follow-start", "new HTTP consumer of a million keys", Kind::FirstStart(MILLION)),
     ("idle", "three idle nodes", Kind::Idle),
     ("frozen", "leader frozen", Kind::Frozen),
     ("masters", "master killed", Kind::Master(Event::Kill)),
@@ -120,6 +131,7 @@ async fn main() -> anyhow::Result<()> {
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
             Kind::Updates(_) | Kind::Restart | Kind::Master(_) => title.to_owned(),
+            Kind::CatchUp | Kind::Consumers | Kind::FirstStart(_) => title.to_owned(),
         };
         eprintln!("bench: {title}");
         run(&plan, &title, kind).await.with_context(|| title.clone())?;
@@ -217,6 +229,9 @@ async fn measure(
     match kind {
         Kind::Watch(writes) => delays::watch(system, writes, duration).await,
         Kind::Lock => delays::hand_over(system, duration).await,
+        Kind::CatchUp => follow::catch_up(system, round).await,
+        Kind::Consumers => follow::crowd(system, round, duration).await,
+        Kind::FirstStart(keys) => follow::start(system, keys, round).await,
         Kind::Idle => idle::cost(system, duration).await,
         Kind::Frozen => delays::freeze(system).await,
         Kind::Master(event) => masters::fail_over(system, event).await,
