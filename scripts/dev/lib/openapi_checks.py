@@ -43,7 +43,9 @@ def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
     if case.path == "/v1/state/follow":
         # A stream has no end, so only refusals can be checked here.
         query["after"] = f"x{query.get('after', '')}"
-    elif is_within(query.get("wait"), 0, MILLIS["h"]) or ("after" in query and not query.get("wait")):
+    elif is_within(query.get("wait"), 0, MILLIS["h"]) or (
+        "after" in query and not query.get("wait")
+    ):
         query["wait"] = "0s"
     if is_within(query.get("timeout"), 10, 5000):
         query["timeout"] = "5s"
