@@ -89,7 +89,7 @@ def source(checkout):
             ".config/releases.txt": "# Releases\n0.8.0 missing\n0.9.0 HEAD\n0.10.0 missing\n",
             "Cargo.toml": '[workspace.package]\nversion = "0.10.0"\n',
             "docs/guide.md": "the new guide",
-            "docs/operating/upgrading.md": "Two is now three.",
+            "CHANGELOG.md": "Two is now three.",
             "python/holdfast/__init__.py": "",
             "python/holdfast/_layer/moved.py": "",
             "python/holdfast/_layer/public.py": "",

@@ -19,7 +19,7 @@ from pathlib import Path
 from checks import public, runs, rust, transcripts
 
 FILE = Path(".config/previous-release.toml")
-UPGRADING = Path("docs/operating/upgrading.md")
+CHANGELOG = Path("CHANGELOG.md")
 _OLD_PATHS = {
     "python": ["docs", "examples", "python/examples", "python/tests"],
     "rust": ["README.md", "client/examples", "cluster-tests", "docs", "examples"],
@@ -69,7 +69,7 @@ def run(kind: str) -> list[str]:
     if code and "failed" not in tests.values():
         problems.append(f"the tests of {version} ended with exit code {code}")
     differences = rules["differences"][kind]
-    return [*problems, *judge(wanted, outcomes, differences, UPGRADING.read_text("utf-8"))]
+    return [*problems, *judge(wanted, outcomes, differences, CHANGELOG.read_text("utf-8"))]
 
 
 def release() -> tuple[str, str]:
@@ -106,7 +106,7 @@ def select(
 
 
 def judge(
-    wanted: list[str], outcomes: dict[str, str], differences: dict[str, str], upgrading: str
+    wanted: list[str], outcomes: dict[str, str], differences: dict[str, str], changelog: str
 ) -> Iterator[str]:
     """A message for each test that did not run, and each outcome that is not the expected one."""
     for start in wanted:
@@ -119,8 +119,8 @@ def judge(
     for start, reason in differences.items():
         if {outcomes[test] for test in outcomes if test.startswith(start)} != {"failed"}:
             yield f"{FILE}: this difference no longer occurs; remove it: {start}"
-        if not reason or reason not in upgrading:
-            yield f"{FILE}: {UPGRADING} does not say {reason!r}"
+        if not reason or reason not in changelog:
+            yield f"{FILE}: {CHANGELOG} does not say {reason!r}"
 
 
 def _cargo_test(names: list[str]) -> int:
