@@ -156,10 +156,10 @@ impl Node {
 
     /// Returns an action that refuses a request. The refusal carries the node's current header.
     pub(crate) fn refusal(&self, code: Code, reason: &str) -> Action {
-        let reach = match code {
-            Code::Unavailable => "node",
-            _ if matches!(reason, "SESSION_EXPIRED" | "STALE_SEQ") => "forgotten",
-            Code::NotFound | Code::FailedPrecondition => "outcome",
+        let reach = match (code, reason) {
+            (Code::Unavailable, _) => "node",
+            (_, "SESSION_EXPIRED" | "STALE_SEQ") => "forgotten",
+            (Code::NotFound | Code::FailedPrecondition, _) => "outcome",
             _ => "copy",
         };
         let fields = [("detail", "17"), ("reach", reach)];
