@@ -1,4 +1,4 @@
-//! Refuses the names with a [stray](holdfast_proto::stray) character that the client library lets through.
+//! Refuses the names with a [stray] character that the client library lets through.
 //!
 //! To a program, objects and keys are data. On a command line, a stray one comes from a file with CRLF or a byte order
 //! mark. Invariant: only a stray name costs a call, which asks whether it exists.
