@@ -352,7 +352,7 @@ mod tests {
     fn json_of_a_master() {
         assert_eq!(
             master_json(&master(None, true), &no_records()).to_string(),
-            "{\"claims\":1,\"drain\":null,\"held\":[],\"id\":\"3\",\
+            "{\"claims\":1,\"drain\":null,\"held\":[],\"held_kinds\":null,\"id\":\"3\",\
              \"idle\":null,\"last_active_unix_ms\":\"0\",\
              \"last_takeover\":null,\"layout\":null,\"lease\":null,\
              \"lease_remaining_ms\":null,\"master\":\"master-a\",\"role\":null,\"schedulers\":null,\

@@ -8,8 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use holdfast_proto::v1::cluster_server::ClusterServer;
+use holdfast_proto::v1::pipeline_client::PipelineClient;
+use holdfast_proto::v1::pipeline_server::{Pipeline, PipelineServer};
 use holdfast_proto::v1::stm_server::StmServer;
+use holdfast_proto::v1::{ExchangeRequest, ExchangeResponse};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -17,6 +22,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::transport::{Channel, Endpoint, Server};
+use tonic::{Request, Response, Status, Streaming};
 
 /// A proxy in front of one node. Dropping it breaks all its connections.
 #[derive(Debug)]
@@ -38,13 +44,14 @@ const LOST_PERCENT: u32 = 10;
 const ENDLESS_IN: u32 = 4;
 
 impl LossyCalls {
-    /// Starts a proxy in front of `target` (`host:port`), for the services `Stm` and `Cluster`.
+    /// Starts a proxy in front of `target` (`host:port`), for the services `Pipeline`, `Stm` and `Cluster`.
     pub(crate) async fn start(target: &str) -> anyhow::Result<LossyCalls> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let channel = Endpoint::from_shared(format!("http://{target}"))?.connect_lazy();
         let losses = Arc::new(Losses::default());
         let routes = Server::builder()
+            .add_service(PipelineServer::new(Relay::<()>::new(&channel, &losses)))
             .add_service(Relay::<StmServer<()>>::new(&channel, &losses))
             .add_service(Relay::<ClusterServer<()>>::new(&channel, &losses));
         let server = tokio::spawn(routes.serve_with_incoming(TcpListenerStream::new(listener)));
@@ -106,30 +113,67 @@ impl<S: 'static> Service<http::Request<Body>> for Relay<S> {
     fn call(&mut self, request: http::Request<Body>) -> Carried {
         let (mut channel, losses) = (self.channel.clone(), self.losses.clone());
         Box::pin(async move {
-            if rand::random_ratio(LOST_PERCENT, 100) {
-                losses.requests.fetch_add(1, Ordering::Relaxed);
-                return Ok(lost().await);
-            }
-            let answered = async {
-                poll_fn(|context| channel.poll_ready(context)).await?;
-                channel.call(request).await
-            };
-            let Ok(response) = answered.await else { return Ok(lost().await) };
-            if rand::random_ratio(LOST_PERCENT, 100) {
-                losses.replies.fetch_add(1, Ordering::Relaxed);
-                return Ok(lost().await);
-            }
-            Ok(response)
+            let relayed = losses.relay(async {
+                poll_fn(|context| channel.poll_ready(context)).await.ok()?;
+                channel.call(request).await.ok()
+            });
+            Ok(relayed.await.unwrap_or_else(|| {
+                let mut response = http::Response::new(Body::empty());
+                *response.status_mut() = http::StatusCode::BAD_GATEWAY;
+                response
+            }))
         })
     }
 }
 
-/// The result of a lost call: either no answer, or a transport error.
-async fn lost() -> http::Response<Body> {
-    if rand::random_ratio(1, ENDLESS_IN) {
-        pending::<()>().await;
+/// Relays each message of a pipeline by itself. One that fails ends the stream.
+#[tonic::async_trait]
+impl Pipeline for Relay<()> {
+    type ExchangeStream = BoxStream<'static, Result<ExchangeResponse, Status>>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<ExchangeRequest>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let (relay, metadata) = (self.clone(), request.metadata().clone());
+        let answers = request.into_inner().map(move |message| {
+            let (Relay { channel, losses, .. }, metadata) = (relay.clone(), metadata.clone());
+            async move {
+                let request =
+                    Request::from_parts(metadata, Default::default(), stream::iter([message?]));
+                let relayed = losses.relay(async {
+                    let mut stream =
+                        PipelineClient::new(channel).exchange(request).await.ok()?.into_inner();
+                    let mut answers = Vec::new();
+                    while let Some(part) = stream.message().await.ok()? {
+                        answers.extend(part.answers);
+                    }
+                    Some(ExchangeResponse { answers })
+                });
+                relayed.await.ok_or_else(|| Status::unavailable("lost"))
+            }
+        });
+        Ok(Response::new(answers.buffer_unordered(usize::MAX).boxed()))
     }
-    let mut response = http::Response::new(Body::empty());
-    *response.status_mut() = http::StatusCode::BAD_GATEWAY;
-    response
+}
+
+impl Losses {
+    /// Makes a call, unless its request is lost. If its request or its reply is lost, hangs or returns `None`.
+    async fn relay<T>(&self, call: impl Future<Output = Option<T>>) -> Option<T> {
+        let is_lost = |count: &AtomicUsize| {
+            let is_lost = rand::random_ratio(LOST_PERCENT, 100);
+            count.fetch_add(usize::from(is_lost), Ordering::Relaxed);
+            is_lost
+        };
+        if !is_lost(&self.requests)
+            && let Some(reply) = call.await
+            && !is_lost(&self.replies)
+        {
+            return Some(reply);
+        }
+        if rand::random_ratio(1, ENDLESS_IN) {
+            pending::<()>().await;
+        }
+        None
+    }
 }

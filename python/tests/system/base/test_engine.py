@@ -485,7 +485,8 @@ def test_child_cannot_settle_its_parents_write(client, object_id):
 # An unreadable response says nothing about the outcome of a write.
 # guarantee: three-outcomes
 def test_response_that_cannot_be_read_is_an_unknown_outcome(client, object_id, caplog):
-    damaged = SimpleNamespace(FromString=lambda message: SetStateResponse.FromString(message[1:]))
+    # The last byte begins a tag that never ends.
+    damaged = SimpleNamespace(FromString=lambda data: SetStateResponse.FromString(data + b"\xff"))
     odd = calls.Call("State", "SetState", state_pb2.SetStateRequest, damaged)
     request = _set(client, object_id, "key", b"1")
     with pytest.raises(OutcomeUnknown, match="DecodeError"):

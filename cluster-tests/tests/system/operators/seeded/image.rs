@@ -12,6 +12,7 @@ first() { exec timeout -s KILL 120 unshare --pid --fork sh ./0/enter holdfast "$
 soon() { timeout 60 sh -c "until $1; do sleep 0.1; done"; }
 start() {
   text=$1 && shift
+  (umask 077 && : >"$1.log") # ui prints a secret, and cannot change the mode of root's file
   first "$@" >"$1.log" 2>&1 &
   soon "grep -qs '$text' $1.log" || { cat "$1.log" >&2 && exit 1; }
   pid=$(pgrep -P "$(pgrep -P $!)")

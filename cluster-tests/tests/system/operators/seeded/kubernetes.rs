@@ -9,7 +9,7 @@ use super::files::{Container, backup_pod, block, kubernetes, restore_pod};
 /// The number of the container beside the three nodes.
 const POD: usize = 3;
 const CURL: &str = r#"
-admin clients add web --format curl --file - >web.curl
+(umask 077 && admin clients add web --format curl --file - >web.curl)
 sed -n 's/^#ca //p' web.curl >web.ca.pem
 cmp web.ca.pem metrics.ca.pem
 for name in holdfast.ci.svc holdfast-ready holdfast-ready.ci.svc.cluster.local; do

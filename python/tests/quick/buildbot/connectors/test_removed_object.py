@@ -34,15 +34,15 @@ def test_blocking_read_survives_a_removal_after_its_lookup(
     master: Master, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = StateConnector(master.db.state, client)
-    handle, look_up = wait(state.getObjectId, "o", "C"), state._thd_place
+    handle, look_up = wait(state.getObjectId, "o", "C"), state._thd_remote_id
 
     def overtaken(found):
-        monkeypatch.setattr(state, "_thd_place", look_up)
-        place = look_up(found)
-        client.removal.remove_object(place.object_id)
+        monkeypatch.setattr(state, "_thd_remote_id", look_up)
+        remote = look_up(found)
+        client.removal.remove_object(remote.object_id)
         client.state.object("o", "C").set("key", "new")
-        return place
+        return remote
 
-    monkeypatch.setattr(state, "_thd_place", overtaken)
+    monkeypatch.setattr(state, "_thd_remote_id", overtaken)
     with state.db.pool.engine.connect() as connection:
         assert state.thdGetState(connection, handle, "key") == "new"
