@@ -137,6 +137,17 @@ def test_any_other_outcome_fails_the_run(source, outcome, reason, problem):
     assert problem in run(source, outcome, reason, code=1)
 
 
+def test_an_old_test_takes_an_upgrade_step_of_the_changelog(source):
+    def stepped(old, step, code):
+        entry = f'file = "docs/guide.md"\nold = "{old}"\nnew = "mended"\nstep = "{step}"'
+        source.write({".config/previous-release.toml": f"{RULES}\n[[steps.python]]\n{entry}"})
+        return source.checks("previous-release", "python", TWO="passed", code=code)
+
+    assert "with the mended guide" in stepped("old", "Two is now three", 0)
+    assert "does not contain 'older'" in stepped("older", "Two is now three", 1)
+    assert "does not say 'Two is now four'" in stepped("old", "Two is now four", 1)
+
+
 def test_runner_that_fails_without_a_failed_test_fails_the_run(source):
     assert "exit code 3" in run(source, "passed", CODE="3", code=1)
 

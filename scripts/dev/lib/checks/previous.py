@@ -50,10 +50,13 @@ def run(kind: str) -> list[str]:
     if kind == "python":
         _keep_private_names(copy, commit)
     _set_environment(copy, server)
-    wanted, problems, commands = rules[kind], list[str](), dict[str, str]()
+    changelog, steps = CHANGELOG.read_text("utf-8"), rules.get("steps", {}).get(kind, [])
+    wanted, commands = rules[kind], dict[str, str]()
     with contextlib.chdir(copy):
+        problems = list(_take_steps(steps, changelog))
         if kind == "python":
-            wanted, problems = select(dict(public.tests(Path())), wanted, rules["left-out"])
+            wanted, unmatched = select(dict(public.tests(Path())), wanted, rules["left-out"])
+            problems += unmatched
             code = subprocess.call(["scripts/dev/test-python", *wanted])
         elif kind == "rust":
             code = _cargo_test(wanted)
@@ -69,7 +72,7 @@ def run(kind: str) -> list[str]:
     if code and "failed" not in tests.values():
         problems.append(f"the tests of {version} ended with exit code {code}")
     differences = rules["differences"][kind]
-    return [*problems, *judge(wanted, outcomes, differences, CHANGELOG.read_text("utf-8"))]
+    return [*problems, *judge(wanted, outcomes, differences, changelog)]
 
 
 def release() -> tuple[str, str]:
@@ -121,6 +124,18 @@ def judge(
             yield f"{FILE}: this difference no longer occurs; remove it: {start}"
         if not reason or reason not in changelog:
             yield f"{FILE}: {CHANGELOG} does not say {reason!r}"
+
+
+def _take_steps(steps: list[dict[str, str]], changelog: str) -> Iterator[str]:
+    """Edits old tests as upgrade steps say. Yields a message for each problem."""
+    for step in steps:
+        file = Path(step["file"])
+        text = file.read_text("utf-8")
+        if step["old"] not in text:
+            yield f"{FILE}: {file} does not contain {step['old']!r}"
+        if not step["step"] or step["step"] not in changelog:
+            yield f"{FILE}: {CHANGELOG} does not say {step['step']!r}"
+        file.write_text(text.replace(step["old"], step["new"]), "utf-8")
 
 
 def _cargo_test(names: list[str]) -> int:
