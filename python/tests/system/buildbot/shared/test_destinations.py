@@ -26,7 +26,9 @@ def test_each_server_hears_of_all_builds(new_farm):
     with StatusServer() as first, StatusServer() as second:
         hosts = {"a": {"pushes_to": first.url}, "b": {"pushes_to": second.url}}
         with new_farm(**hosts) as farm:
-            farm.start()
+            # Without their workers: Buildbot logs an error if one is stopped while it attaches.
+            for host in [one.start() for one in farm.hosts]:
+                host.wait_running()
             for host in farm.hosts:
                 build_on(farm, host)
             farm.check()
@@ -43,7 +45,7 @@ def test_upgrade_loses_and_doubles_no_report(new_farm):
         b.stop()
         build_on(farm, a)
         assert (server.finished, bool(farm.waiting_reports())) == ([], True)
-        farm.start(b)
+        b.start().wait_running()
         build_on(farm, a)
         a.reconfigure(pushes_to=server.url)
         for host in farm.hosts:
