@@ -20,9 +20,9 @@ const CONSUMERS: usize = 1_000;
 const WRITES_PER_SECOND: u32 = 100;
 /// What each key begins with, in the JSON of both systems.
 const KEY: &str = "\"key\":";
-/// Watches all keys that begin with `key `, from the first revision on.
-const ETCD_WATCH: &str =
-    r#"{"create_request":{"key":"a2V5IA==","range_end":"a2V5IQ==","start_revision":1}}"#;
+/// Watches all keys that begin with `key `, from the first revision on. Without fragments, a response with
+/// many keys exceeds the limit of the gateway, which then ends the stream.
+const ETCD_WATCH: &str = r#"{"create_request":{"key":"a2V5IA==","range_end":"a2V5IQ==","start_revision":1,"fragment":true}}"#;
 
 /// Measures how fast one consumer gets the changes that it has missed. Each has its own revision.
 pub(crate) async fn catch_up(system: &System, round: u64) -> anyhow::Result<Vec<Figure>> {
