@@ -53,4 +53,4 @@ jobs:
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update -qq && apt-get install -y -qq python3-venv
       - run: scripts/demo
-      - run: scripts/test
+      - run: scripts/test --quick

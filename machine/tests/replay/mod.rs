@@ -6,7 +6,8 @@
 //! accumulated changes and the header row. The replicas must agree on responses, changes, header, digest and rows. The
 //! responses are also checked against a reference model, which does not use rows.
 //!
-//! `HOLDFAST_SEEDS=10000` runs more histories, and `HOLDFAST_SEED=17` runs only the history with that seed.
+//! The quick tier runs a tenth of the histories. `HOLDFAST_SEEDS=10000` runs more, and
+//! `HOLDFAST_SEED=17` runs only the history with that seed.
 
 #![expect(clippy::disallowed_methods, reason = "seeds come from the environment")]
 
@@ -35,9 +36,11 @@ const ENTRIES: u64 = 100;
 #[test]
 fn replicas_agree_and_invariants_hold() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
+    let is_system_tier = std::env::var_os("HOLDFAST_TIER").is_some_and(|tier| tier == "system");
+    let count = if is_system_tier { SEEDS } else { SEEDS / 10 };
     let seeds = match number("HOLDFAST_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("HOLDFAST_SEEDS").unwrap_or(SEEDS),
+        None => 0..number("HOLDFAST_SEEDS").unwrap_or(count),
     };
     let is_whole = seeds.end - seeds.start >= SEEDS;
     let mut seen = BTreeSet::new();

@@ -13,7 +13,7 @@ if [[ -z ${HOLDFAST_RUN:-} ]]; then
   HOLDFAST_RUN=$(mktemp -d "$target/runs/$(date +%F-%H%M%S)-XXX")
   export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips
   export HOLDFAST_PLAN=$HOLDFAST_RUN/plan HOLDFAST_RESULTS=$HOLDFAST_RUN/results
-  touch "$HOLDFAST_RUN"/{phases,plan,inventory,results,skips}
+  touch "$HOLDFAST_RUN"/{phases,plan,inventory,results,skips,left-out}
   sum_up() { if [[ -s $HOLDFAST_RUN/phases ]]; then checks summary "$SECONDS" "$1"; else rm -r "$HOLDFAST_RUN"; fi; }
   trap 'sum_up $?' EXIT
   # Otherwise an interrupted run would be summed up as passed.

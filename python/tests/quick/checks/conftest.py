@@ -21,7 +21,8 @@ class Checkout:
             "CARGO_TARGET_DIR": "target",
             "HOLDFAST_RUN": str(root / "run"),
         }
-        self.write({f"run/{x}": "" for x in ("phases", "plan", "inventory", "results", "skips")})
+        files = ("phases", "plan", "inventory", "results", "skips", "left-out")
+        self.write({f"run/{name}": "" for name in files})
 
     def write(self, files):
         for name, text in files.items():

@@ -25,6 +25,12 @@ def test_cargo_test_fails_if_its_filter_matches_nothing(checkout):
     assert "ok: 1 passed" in checkout.checks("summary", "1", "0")
 
 
+def test_last_line_says_what_was_left_out(checkout):
+    assert checkout.checks("summary", "1", "0").endswith("0 skipped in 1s\n")
+    checkout.write({"run/left-out": "the rest\n"})
+    assert checkout.checks("summary", "1", "0").endswith("0 skipped in 1s; left out: the rest\n")
+
+
 def test_phase_has_the_cpu_time_of_its_processes_and_keeps_its_status(checkout):
     del checkout.environment["HOLDFAST_RUN"]
     checkout.environment["CARGO_TARGET_DIR"] = str(checkout.root)

@@ -43,4 +43,5 @@ def lines(seconds: str, status: str) -> Iterator[str]:
     found.update(one.outcome for one in results)
     counts = ", ".join(f"{count} {outcome}" for outcome, count in found.items())
     yield f"\nlogs and results: {runs.file_of('')}"
-    yield f"{'ok' if status == '0' else 'FAILED'}: {counts} in {seconds}s"
+    left_out = "".join(f"; left out: {line}" for line in runs.lines("left-out"))
+    yield f"{'ok' if status == '0' else 'FAILED'}: {counts} in {seconds}s{left_out}"
