@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; ../reference/metrics.md explains them.
+# Alert rules for Prometheus; docs/reference/metrics.md explains them.
 # Scrape all nodes of a cluster in one job, whose name begins with "holdfast".
 # If a target has a label such as "namespace", Prometheus renames the node's own to "exported_namespace".
 groups:
@@ -237,7 +237,7 @@ groups:
           summary: "{{ $labels.changesource }} keeps losing its owner in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}."
           help: Read the log of a master. Its command may crash, or fail its check, on every machine.
 
-  # ../buildbot/monitoring.md says what to do. Only ready nodes count, because the others may have an old state.
+  # docs/buildbot/monitoring.md#alerts says what to do. Only ready nodes count, because the others may have an old state.
   - name: holdfast-buildbot
     rules:
       - alert: HoldfastBuildbotNoMaster

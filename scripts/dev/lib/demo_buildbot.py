@@ -255,7 +255,7 @@ def main(binary: str, show: Callable[[Site], None], guide: str) -> int:
         print(f"demo-buildbot: {error}", file=sys.stderr)
         return 1
     say(f"Done in {time.monotonic() - began:.1f} s. Everything is stopped and removed.")
-    say(f"To set this up for your site, read docs/buildbot/{guide}.")
+    say(f"To set this up for your site, read {guide}.")
     return 0
 
 
@@ -317,4 +317,4 @@ def say(text: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1], supervised, "one-machine.md"))
+    sys.exit(main(sys.argv[1], supervised, "docs/buildbot/one-machine.md"))

@@ -73,4 +73,4 @@ def wait_role(site: Site, role: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1], show, "standby.md"))
+    sys.exit(main(sys.argv[1], show, "docs/buildbot/standby.md"))
