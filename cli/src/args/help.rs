@@ -12,9 +12,7 @@ use crate::words::nearest;
 pub(crate) fn help(topic: &[String], output: Output) -> Outcome<Exit> {
     let text = match topic {
         [] => groups::grouped(early::command()).render_long_help().ansi().to_string(),
-        [code] if runbook::section(code).is_some() => {
-            runbook::section(code).unwrap_or_default().to_owned()
-        }
+        [code] if runbook::section(code).is_some() => runbook::section(code).unwrap_or_default(),
         words => of_command(words)?,
     };
     match output.format {

@@ -3,10 +3,20 @@
 
 /// The runbook text. `runbook.txt` is a symlink to `docs/operating/runbook.md`, which has one section for each error code.
 const RUNBOOK: &str = include_str!("runbook.txt");
+/// The same for the codes of `holdfast-buildbot`, through a symlink to `docs/buildbot/errors.md`.
+const BUILDBOT: &str = include_str!("buildbot_errors.txt");
 
-/// Returns the runbook's section on `code`, including its heading. The codes of `holdfast-buildbot` have sections too.
-pub(crate) fn section(code: &str) -> Option<&'static str> {
-    find(RUNBOOK, code)
+/// Returns the section on `code`, including its heading. A code that both commands use has two sections.
+pub(crate) fn section(code: &str) -> Option<String> {
+    let of_buildbot = find(BUILDBOT, code)
+        .map(|section| section.replacen('\n', " (from holdfast-buildbot)\n", 1));
+    match (find(RUNBOOK, code), of_buildbot) {
+        (Some(own), Some(other)) => Some(format!(
+            "Two commands use this code. Follow only the part for the one that printed it.\n\n\
+             {own}\n\n{other}"
+        )),
+        (own, other) => own.map(str::to_owned).or(other),
+    }
 }
 
 fn find(text: &'static str, name: &str) -> Option<&'static str> {
@@ -30,7 +40,7 @@ mod tests {
     fn every_code_has_a_section_that_says_what_to_do() {
         for code in Code::ALL {
             let section =
-                section(code.name()).unwrap_or_else(|| panic!("no section {}", code.name()));
+                find(RUNBOOK, code.name()).unwrap_or_else(|| panic!("no section {}", code.name()));
             assert!(section.contains("**What to do.**"), "{}", code.name());
             assert!(section.contains("**What it means.**"), "{}", code.name());
             let exit = format!("Exit code {}.", code.exit().number());
@@ -41,10 +51,21 @@ mod tests {
     #[test]
     fn every_section_is_a_code() {
         for name in RUNBOOK.lines().filter_map(|line| line.strip_prefix("## ")) {
-            // Python's `test_runbook.py` compares these with the codes of that command.
-            let is_of_buildbot = section(name).unwrap().contains("### From holdfast-buildbot");
-            assert!(is_of_buildbot || Code::from_name(name).is_some(), "{name} is no code");
+            assert!(Code::from_name(name).is_some(), "{name} is no code");
         }
+    }
+
+    /// Python's `test_runbook.py` compares the sections of `holdfast-buildbot` with its codes.
+    #[test]
+    fn a_code_is_explained_for_each_command_that_uses_it() {
+        let headings = |code| {
+            let text = section(code).unwrap_or_default();
+            text.lines().filter_map(|line| line.strip_prefix("## ")).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!(headings("no-quorum"), "no-quorum");
+        assert_eq!(headings("old-schema"), "old-schema (from holdfast-buildbot)");
+        assert_eq!(headings("usage"), "usage, usage (from holdfast-buildbot)");
+        assert_eq!(section("no-code"), None);
     }
 
     #[test]

@@ -15,11 +15,15 @@ pub(crate) fn blocks(text: &str, language: &str) -> Vec<String> {
     blocks.map(str::to_owned).collect()
 }
 
-/// The code blocks under one heading of a page. There must be at least one.
+/// The code blocks under a heading of the second or third level, with its subsections. There must be at least one.
 pub(crate) fn blocks_of(path: &str, heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     let page = read(path)?;
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).context("the heading")?;
-    let blocks = blocks(section.split("\n## ").next().unwrap_or_default(), language);
+    let under = |mark: &str| {
+        let (_, rest) = page.split_once(&format!("{mark}{heading}\n"))?;
+        rest.split("\n## ").next()?.split(mark).next()
+    };
+    let section = under("\n## ").or_else(|| under("\n### "));
+    let blocks = blocks(section.with_context(|| format!("{path} lacks {heading}"))?, language);
     ensure!(!blocks.is_empty(), "no block of {language} under {heading}");
     Ok(blocks)
 }

@@ -166,12 +166,12 @@ mod tests {
     // guarantee: reserved-disk-space
     #[test]
     fn the_manual_gives_the_sizes_of_the_model() {
-        let page = include_str!("../../../docs/operating/disks.md");
+        let page = include_str!("../../../docs/operating/sizing.md");
         for quota in [128, 512, 2048] {
             let [rows, bodies] = [0, quota * MIB]
                 .map(|bodies| grouped(for_quota(quota * MIB, bodies, 256 * MIB).div_ceil(MIB)));
             let row = format!("| {} MiB | {rows} MiB | {bodies} MiB |", grouped(quota));
-            assert!(page.contains(&row), "docs/operating/disks.md lacks {row}");
+            assert!(page.contains(&row), "docs/operating/sizing.md lacks {row}");
         }
         assert_eq!(for_quota(u64::MAX, u64::MAX, u64::MAX), u64::MAX);
     }

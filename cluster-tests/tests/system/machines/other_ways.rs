@@ -1,4 +1,4 @@
-//! Checks that the commands in docs/operating/without-a-seed.md create working clusters.
+//! Checks that the commands in docs/operating/nodes.md#clusters-without-a-seed create working clusters.
 
 use std::time::Instant;
 
@@ -164,5 +164,5 @@ fn adapted(machine: &Machine, block: &str) -> String {
 
 /// Returns the page's code blocks that are under `heading` and marked with `language`.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    crate::support::docs::blocks_of("docs/operating/without-a-seed.md", heading, language)
+    crate::support::docs::blocks_of("docs/operating/nodes.md", heading, language)
 }

@@ -1,4 +1,4 @@
-"""The runbook explains each error code of ``holdfast-buildbot``, with its exit code."""
+"""docs/buildbot/errors.md explains each error code of ``holdfast-buildbot``, with its exit code."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from holdfast.buildbot.supervisor.command import EXIT_CODES
 from tests.support.checkout import ROOT
 
 CODE = re.compile(r'(?:\bFailure\(|super\(\)\.__init__\(|\berror_code(?:: str)? ?=)\s*"([a-z-]+)"')
-HEADING = "\n### From holdfast-buildbot\n"
 
 
 def explanations() -> dict[str, str]:
-    sections = (ROOT / "docs/operating/runbook.md").read_text("utf-8").split("\n## ")
-    return {one.split()[0]: one.partition(HEADING)[2] for one in sections if HEADING in one}
+    sections = (ROOT / "docs/buildbot/errors.md").read_text("utf-8").split("\n## ")[1:]
+    return {one.split()[0]: one for one in sections}
 
 
 def test_runbook_has_exactly_the_codes_of_the_source() -> None:

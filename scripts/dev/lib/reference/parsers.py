@@ -14,12 +14,11 @@ from reference.markdown import code, escaped, link, table
 
 BUILDBOT = """\
 [Buildbot on one machine](../buildbot/one-machine.md) shows how to use it.
-The [runbook](../operating/runbook.md) explains each error code, and so does \
-`holdfast help CODE`."""
+[Errors](../buildbot/errors.md) explains each error code, and so does `holdfast help CODE`."""
 SITE = """\
 [Buildbot on three machines](../buildbot/three-machines.md) shows how to use it.
 Every command needs root.
-Its errors have no names; the runbook explains [its exit codes](../operating/runbook.md#runbook)."""
+Its errors have no names; [Errors](../buildbot/errors.md) explains its exit codes."""
 
 
 def page(module: str, introduction: str) -> Iterator[str]:

@@ -138,7 +138,7 @@ async fn a_snapshot_that_does_not_fit_is_named_on_both_nodes() -> anyhow::Result
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes minutes, so scripts/dev/full-size runs it"]
 async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
-    let page = include_str!("../../../../../docs/operating/disks.md");
+    let page = include_str!("../../../../../docs/operating/sizing.md");
     let size = page.lines().find_map(|line| line.strip_prefix("| 128 MiB | ")?.split(' ').next());
     let disk = size.context("a size")?.replace(',', "").parse::<u64>()? * MIB;
     let plan =

@@ -83,7 +83,7 @@ async fn rests_and_fits(mut site: Site) -> anyhow::Result<String> {
     ))
 }
 
-/// Starts a node with values and objects of 1 MiB each. The disk has the size that docs/operating/disks.md gives for
+/// Starts a node with values and objects of 1 MiB each. The disk has the size that docs/operating/sizing.md gives for
 /// the values, and room for each object once.
 async fn filled(file_system: FileSystem, values: u8, objects: u8) -> anyhow::Result<Option<Site>> {
     let [rows, bodies] = [values + 2, objects].map(|count| u64::from(count) * MIB);

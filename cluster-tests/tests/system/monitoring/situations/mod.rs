@@ -1,5 +1,5 @@
-//! `docs/operating/monitoring.md` has a table of situations. This test puts one cluster, watched by one Prometheus, into each of
-//! them, and checks that `status`, `/readyz`, the alerts, the log and `doctor` show what the table says.
+//! `docs/internals/situations.md` has a table of situations. This test puts one cluster, watched by one Prometheus,
+//! into each of them, and checks that `status`, `/readyz`, the alerts, the log and `doctor` show what the table says.
 // guarantee: one-health-verdict
 
 mod narrows;

@@ -1,10 +1,10 @@
-//! Parses the table of situations in `docs/operating/monitoring.md` into the outputs that the test expects.
+//! Parses the table of situations in `docs/internals/situations.md` into the outputs that the test expects.
 //!
 //! In each cell, the texts in backquotes must appear in the output; `…` stands for any text.
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 
 /// One situation, and what each output shows in it.
 #[derive(Debug)]
@@ -22,10 +22,8 @@ pub(super) struct Cell(String);
 
 /// Reads the rows of the table. The bold text in each row becomes its name.
 pub(super) fn rows() -> anyhow::Result<Vec<Row>> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/monitoring.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/situations.md");
     let page = std::fs::read_to_string(page)?;
-    let (_, section) = page.split_once("\n## Situations\n").context("the heading")?;
-    let lines = section.lines().take_while(|line| !line.starts_with('#'));
     let row = |line: &str| {
         let cells: Vec<&str> = line.split(" | ").collect();
         let [name, status, readyz, alerts, log, doctor] = cells[..] else { bail!("{line}") };
@@ -34,7 +32,7 @@ pub(super) fn rows() -> anyhow::Result<Vec<Row>> {
         let name = name.split("**").next().unwrap_or_default().to_owned();
         Ok(Row { name, status, readyz, alerts, log, doctor })
     };
-    lines.filter_map(|line| line.strip_prefix("| **")).map(row).collect()
+    page.lines().filter_map(|line| line.strip_prefix("| **")).map(row).collect()
 }
 
 impl Cell {
