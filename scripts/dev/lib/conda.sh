@@ -3,7 +3,7 @@
 
 # fetch DIRECTORY PACKAGE: replaces the directory with a new installation of the package.
 fetch() {
-  command -v micromamba >/dev/null || refuse "micromamba is missing; see docs/start/install.md"
+  command -v micromamba >/dev/null || refuse "micromamba is missing; see docs/internals/release-files.md"
   rm -rf "$1"
   micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "$2" >&2
 }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use holdfast_cluster_tests::{Cluster, Options, holdfast};
+use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, wait_for};
 
 /// What the page's `main` returns.
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -41,6 +41,7 @@ async fn the_blocks_run() -> Outcome {
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = connect(cluster.endpoints())?;
     json(client.clone()).await?;
+    consume_a_poll(client.clone()).await?;
     state(client.clone()).await?;
     errors(client.clone()).await?;
     leases(client.clone()).await?;
@@ -171,6 +172,42 @@ async fn master_of_the_readme() -> Outcome {
     let master = Client::from_env()?.standby("git-main", "master-a").spawn(poll);
     tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
     master.stop().await; // a standby takes over at once
+    Ok(())
+}
+
+async fn consumer(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::{Client, JsonError};
+
+    async fn consume(client: &Client) -> Result<(), JsonError> {
+        let repo = client.state().get_object_id("git-main", "Poller").await?;
+        let progress = client.state().object("git-main", "Consumer");
+        let cursor: Option<String> = progress.get("cursor").await?;
+        let mut follower = client.state().follow(repo, cursor.as_deref());
+        loop {
+            let batch = follower.next().await?;
+            for (key, value) in &batch.values {
+                match value {
+                    Some(json) => println!("{key} is {}", String::from_utf8_lossy(json)),
+                    None => println!("{key} was deleted"),
+                }
+            }
+            progress.set("cursor", &batch.cursor).await?;
+        }
+    }
+
+    consume(&client).await?;
+    Ok(())
+}
+
+/// Runs the consumer, which never ends by itself, until it has stored a cursor.
+async fn consume_a_poll(client: holdfast_client::Client) -> Outcome {
+    client.state().object("git-main", "Poller").set("polls", &1).await?;
+    let progress = client.state().object("git-main", "Consumer");
+    let stored = async || progress.get::<String>("cursor").await.transpose();
+    tokio::select! {
+        ended = consumer(client.clone()) => return Err(format!("it has ended: {ended:?}").into()),
+        cursor = wait_for("a stored cursor", HANG, stored) => assert!(!cursor??.is_empty()),
+    }
     Ok(())
 }
 

@@ -43,14 +43,14 @@ def running(standby):
 
 
 @contextlib.contextmanager
-def program(cluster, namespace, *arguments):
+def program(cluster, namespace, *arguments, **options):
     environment = {
         **cluster.environment,
         "HOLDFAST_ENDPOINTS": cluster.text,
         "HOLDFAST_NAMESPACE": namespace,
         "PYTHONPATH": str(ROOT / "python"),
     }
-    with subprocess.Popen([sys.executable, *arguments], env=environment) as process:
+    with subprocess.Popen([sys.executable, *arguments], env=environment, **options) as process:
         try:
             yield process
         finally:
@@ -141,6 +141,19 @@ def test_the_masters_of_the_manual_work_and_release_at_sigterm(file, cluster, cl
         master.terminate()
         assert master.wait(HANG) == 0
     assert token_of(client, client.changesources.find_id(source)) is None
+
+
+def test_the_consumer_of_the_manual_continues_after_its_cursor(cluster, client):
+    page = blocks(ROOT / "docs/guides/python.md")
+    [code] = [one.code for one in page if one.file == "consumer.py"]
+    repo, progress = (client.state.object("git-main", name) for name in ("Poller", "Consumer"))
+    for key in ("first", "second"):
+        repo.set(key, 1)
+        old = progress.get("cursor", None)
+        with program(cluster, client.namespace, "-uc", code, stdout=subprocess.PIPE) as consumer:
+            wait_until(lambda old=old: progress.get("cursor", None) != old, "it stores a cursor")
+            consumer.kill()
+            assert consumer.stdout.read().decode() == f"{key} is 1\n"
 
 
 @pytest.mark.timed

@@ -34,6 +34,6 @@ def test_all_blocks_of_the_guide_run(tmp_path):
                 script = ROOT / "python/data/scripts/holdfast-gc3"
                 launcher.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{script}" "$@"\n')
                 launcher.chmod(0o755)
-            for block in blocks(ROOT / "docs/guides/stored-objects.md"):
+            for block in blocks(ROOT / "docs/guides/gc3pie.md"):
                 guide.run(block)
     assert files_with_secret(tmp_path, tmp_path / "jobs.credential") == []

@@ -7,8 +7,8 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
-HERE = ["python", "transactions"]
-ELSEWHERE = ["separate-databases", "state-and-claims", "stored-objects", "http"]
+HERE = ["python", "stored-objects", "transactions"]
+ELSEWHERE = ["separate-databases", "state-and-claims", "gc3pie", "http"]
 
 
 @pytest.mark.parametrize("name", HERE)

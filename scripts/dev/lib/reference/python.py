@@ -20,7 +20,7 @@ This is the API of the package `holdfast-cluster`.
 `holdfast` itself exports `Client`, `StandbyStatus` and the names of `holdfast.errors`.
 For examples, see the guides to [the client](../guides/python.md), \
 [STM](../guides/transactions.md), \
-[GC3Pie](../guides/stored-objects.md) and [Buildbot](../buildbot/README.md)."""
+[GC3Pie](../guides/gc3pie.md) and [Buildbot](../buildbot/README.md)."""
 CLIENT = (
     "Client State JsonObject Standby StandbyHandle Turn Locks NamedLock HeldLock LeaseHolder "
     "HeldClaim ChangeSources Masters Removal Watch Follower Cluster"
