@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from holdfast.persistence import syncing
 from holdfast.persistence.envelope import Envelope
 from holdfast.persistence.errors import DamagedObject, NothingCopied
 from holdfast.persistence.objects import ObjectStore
@@ -111,8 +112,9 @@ def replace_text(path: Path, lines: Iterable[str]) -> None:
     with aside.open("w", encoding="utf-8") as file:
         file.writelines(f"{line}\n" for line in lines)
         file.flush()
-        os.fsync(file.fileno())
+        syncing.sync(file.fileno())
     aside.replace(path)
+    syncing.sync_directory(path.parent)
 
 
 def copy(roots: Iterable[Any], target: ObjectStore, ids: NewIds) -> None:

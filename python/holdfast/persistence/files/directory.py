@@ -31,7 +31,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from holdfast.persistence import ids
+from holdfast.persistence import ids, syncing
 from holdfast.persistence.backend import Head
 from holdfast.persistence.files.format import encode_head, read_head, read_object
 from holdfast.persistence.record import Record
@@ -96,7 +96,7 @@ class Directory:
                 _write(path / str(id_), encode_head(id_, record), record.body, sync=one_by_one)
             if not one_by_one:
                 _sync_all_of(path)
-            _sync_directory(path)
+            syncing.sync_directory(path)
             yield path
         finally:
             # It is gone if the objects were saved. Otherwise, a later writer deletes what remains.
@@ -234,7 +234,7 @@ class Locked:
         commit.rmdir()
 
     def _sync(self) -> None:
-        _sync_directory(self._path)
+        syncing.sync_directory(self._path)
 
 
 def _unlock(lock: int) -> None:
@@ -278,7 +278,7 @@ def _make_directories(path: Path) -> None:
             directory.mkdir()
         except FileExistsError:
             continue
-        _sync_directory(directory.parent)
+        syncing.sync_directory(directory.parent)
 
 
 def _write(path: Path, *parts: bytes, sync: bool) -> None:
@@ -287,19 +287,11 @@ def _write(path: Path, *parts: bytes, sync: bool) -> None:
             file.write(part)
         if sync:
             file.flush()
-            os.fsync(file.fileno())
-
-
-def _sync_directory(path: Path) -> None:
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+            syncing.sync(file.fileno())
 
 
 def _sync_all_of(path: Path) -> None:
-    """Syncs all files of a directory.
+    """Syncs all files of a directory. On macOS, the directory's own sync completes that.
 
     On Linux, one call for the whole file system is much cheaper than thousands of calls, and since
     Linux 5.8 it reports write errors (``syncfs(2)``).

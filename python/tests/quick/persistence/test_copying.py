@@ -102,6 +102,13 @@ def test_copy_that_broke_off_is_begun_anew_elsewhere(reports, target, tmp_path, 
     assert other.list() == sorted([theirs, *ids.values()])
 
 
+def test_replaced_file_is_synced_with_its_directory(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    replace_text(tmp_path / "ids", ["new"])
+    assert synced == [(tmp_path / "ids").stat().st_ino, tmp_path.stat().st_ino]
+
+
 def test_link_stays_a_link_and_a_pipe_a_pipe(tmp_path):
     link, file, pipe = tmp_path / "link", tmp_path / "file", tmp_path / "pipe"
     link.symlink_to(file)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
@@ -89,6 +90,33 @@ def test_file_is_as_documented(tmp_path):
 
 
 # guarantee: atomic-saves
+def as_on_macos(monkeypatch, full_sync):
+    """Adds ``F_FULLFSYNC``, which calls ``full_sync`` with the descriptor."""
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", lambda descriptor, _command: full_sync(descriptor))
+
+
+def test_save_flushes_the_cache_of_the_drive_on_macos(directory, monkeypatch):
+    flushed = []
+    as_on_macos(monkeypatch, lambda descriptor: flushed.append(os.fstat(descriptor).st_ino))
+    put(directory, "body", 1)
+    assert (directory.path / str(LOWEST)).stat().st_ino in flushed
+    assert flushed[-1] == directory.path.stat().st_ino
+
+
+def test_only_a_missing_flush_falls_back_on_fsync(directory, monkeypatch):
+    def fail(_descriptor):
+        raise OSError(number, os.strerror(number))
+
+    as_on_macos(monkeypatch, fail)
+    number = errno.ENOTSUP
+    put(directory, "saved", 1)
+    number = errno.EIO
+    with pytest.raises(OSError, match="Input/output error"):
+        put(directory, "lost", 1)
+    assert bodies(directory) == ["saved"]
+
+
 def test_all_or_none_of_several_objects_are_in(directory):
     assert bodies(directory) == []
     assert not directory.path.exists(), "it is not made by looking"
