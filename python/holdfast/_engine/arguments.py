@@ -52,6 +52,8 @@ def wrong(name: str, value: object, wanted: str) -> TypeError:
         odd = (type(one).__name__ for one in value if not isinstance(one, str))
         found += f" with an item of type {next(odd, 'str')}"
     hint = "; encode text with .encode()" if isinstance(value, str) and wanted == "bytes" else ""
+    if (name, wanted) == ("value", "bytes"):
+        hint += "; for JSON values, use state.object(name, class_name)"
     return TypeError(f"{name} is {found}; it must be {wanted}{hint}")
 
 

@@ -19,6 +19,8 @@ from tests.support.scale import HANG
     ("call", "said"),
     [
         (lambda c: c.state.set(1, "k", "v"), "value is of type str; it must be bytes; encode text"),
+        (lambda c: c.state.set(1, "k", {"a": 1}), r"dict; .* JSON values, use state\.object\("),
+        (lambda c: c.state.create(1, "k", 17), r"int; .* JSON values, use state\.object\("),
         (lambda c: c.state.set(1, "k", None), "value is None; it must be bytes"),
         (lambda c: c.state.set(1, "k", b"", fence=7), "fence is of type int; it must be the fence"),
         (lambda c: c.state.get("job", "k"), "object_id is of type str; it must be int"),
