@@ -251,15 +251,18 @@ def _object_created(event: watch_pb2.WatchEvent) -> Event:
 
 
 def _state_put(event: watch_pb2.WatchEvent) -> Event:
-    return StatePut(event.state_put.object_id, event.state_put.name, event.state_put.value)
+    put = event.state_put
+    return StatePut(put.object_id, put.name, put.value)
 
 
 def _state_deleted(event: watch_pb2.WatchEvent) -> Event:
-    return StateDeleted(event.state_deleted.object_id, event.state_deleted.name)
+    deleted = event.state_deleted
+    return StateDeleted(deleted.object_id, deleted.name)
 
 
 def _variable_changed(event: watch_pb2.WatchEvent) -> Event:
-    return VariableChanged(event.variable_changed.key, event.variable_changed.version or None)
+    variable = event.variable_changed
+    return VariableChanged(variable.key, variable.version or None)
 
 
 def _lock_changed(event: watch_pb2.WatchEvent) -> Event:

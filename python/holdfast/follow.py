@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, paging, task
 from holdfast._engine.errand import Errand
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, state_pb2
@@ -225,16 +225,19 @@ class Follower:
         return await self._reading.run(lambda: self._context.read(calls.LIST_STATE, request))
 
     async def _list(self, scan: _Scan, position: int) -> None:
-        """Reads one page. After the last one, makes the batches ready."""
-        page = await self._page(scan.last_name)
-        scan.revision = scan.revision or page.header.revision
-        for item in page.items:
-            scan.last_name = name = item.name
-            scan.keys.add(name)
-            if position < item.mod_revision <= scan.revision:
-                scan.batches.setdefault(item.mod_revision, {})[name] = item.value
-        if page.more:
-            return
+        """Reads the remaining pages, and makes the batches ready."""
+        first = await self._page(scan.last_name)
+        scan.revision = scan.revision or first.header.revision
+        async for page in paging.pages(
+            first, lambda page: page.items, lambda last: self._page(last.name)
+        ):
+            if self._is_closed:
+                return
+            for item in page.items:
+                scan.last_name = name = item.name
+                scan.keys.add(name)
+                if position < (revision := item.mod_revision) <= scan.revision:
+                    scan.batches.setdefault(revision, {})[name] = item.value
         self._missing = _Missing(self._keys - scan.keys, scan.revision, page.header.revision)
         self._is_after_gap |= 0 < position < scan.revision
         self._ready.extend(sorted(scan.batches.items()))

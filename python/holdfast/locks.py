@@ -13,7 +13,7 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, paging, task
 from holdfast._engine.session import before_sending
 from holdfast._lease import lock_advice as _lock_advice
 from holdfast._lease.lock_request import UNLIMITED, Request, Slots
@@ -317,16 +317,14 @@ class Locks:
 
     async def list_locks(self) -> list[Lock]:
         """Lists the locks that are held or waited for, by name."""
-        found: list[Lock] = []
-        while True:
-            after = found[-1].name if found else ""
-            request = locks_pb2.ListLocksRequest(
-                namespace=self._context.namespace, after_name=after
-            )
-            page = await self._context.read(calls.LIST_LOCKS, request)
-            found.extend(_lock(lock) for lock in page.locks)
-            if not page.more:
-                return found
+
+        async def read(after: str) -> locks_pb2.ListLocksResponse:
+            namespace = self._context.namespace
+            request = locks_pb2.ListLocksRequest(namespace=namespace, after_name=after)
+            return await self._context.read(calls.LIST_LOCKS, request)
+
+        pages = paging.pages(await read(""), lambda page: page.locks, lambda last: read(last.name))
+        return [_lock(lock) async for page in pages for lock in page.locks]
 
     async def release(self, fence: LockFence) -> bool:
         """Frees the slot that is held under this token; returns whether there was one.

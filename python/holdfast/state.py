@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from holdfast import exclusive, transfer
-from holdfast._engine import arguments, jitter, task
+from holdfast._engine import arguments, jitter, paging, task
 from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.errors import BadRequest, Header, NotApplied, NotFound, Reason
 from holdfast.follow import Follower
@@ -220,7 +220,7 @@ class State:
             namespace=self._context.namespace, object_id=object_id, names=names
         )
         got = await self._context.read(calls.GET_STATE_MANY, request)
-        return [StateItem(item.name, item.value, item.mod_revision) for item in got.items]
+        return _items(got.items)
 
     async def set(
         self,
@@ -447,20 +447,18 @@ class State:
         changes made in the meantime.
         """
         objects: list[Object] = []
-        while True:
-            page = await self.list_objects_page(objects[-1].id if objects else 0)
-            objects += page.items
-            if not page.more or not page.items:
-                return objects
+        async for page in paging.pages(
+            await self._read_objects(0),
+            lambda page: page.objects,
+            lambda last: self._read_objects(last.object_id),
+        ):
+            objects += _objects(page.objects)
+        return objects
 
     async def list_objects_page(self, after: int = 0, limit: int = 0) -> Page[Object]:
         """Returns up to ``limit`` objects with ids above ``after``; 0 means 1,000, the maximum."""
-        request = state_pb2.ListObjectsRequest(
-            namespace=self._context.namespace, after_object_id=after, limit=limit
-        )
-        got = await self._context.read(calls.LIST_OBJECTS, request)
-        items = [Object(item.object_id, item.name, item.class_name) for item in got.objects]
-        return Page(items, got.more, got.header.revision)
+        got = await self._read_objects(after, limit)
+        return Page(_objects(got.objects), got.more, got.header.revision)
 
     async def list_state(self, object_id: int) -> list[StateItem]:
         """Lists all key/value pairs of an object by name, in pages as in ``list_objects``.
@@ -469,11 +467,13 @@ class State:
             NotFound: the object does not exist.
         """
         items: list[StateItem] = []
-        while True:
-            page = await self.list_state_page(object_id, items[-1].name if items else "")
-            items += page.items
-            if not page.more or not page.items:
-                return items
+        async for page in paging.pages(
+            await self._read_state(object_id, ""),
+            lambda page: page.items,
+            lambda last: self._read_state(object_id, last.name),
+        ):
+            items += _items(page.items)
+        return items
 
     async def list_state_page(
         self, object_id: int, after: str = "", limit: int = 0
@@ -485,12 +485,8 @@ class State:
         Raises:
             NotFound: the object does not exist.
         """
-        request = state_pb2.ListStateRequest(
-            namespace=self._context.namespace, object_id=object_id, after_name=after, limit=limit
-        )
-        got = await self._context.read(calls.LIST_STATE, request)
-        items = [StateItem(item.name, item.value, item.mod_revision) for item in got.items]
-        return Page(items, got.more, got.header.revision)
+        got = await self._read_state(object_id, after, limit)
+        return Page(_items(got.items), got.more, got.header.revision)
 
     async def export(self) -> Export:
         """Exports all rows of the namespace with their ids, at one revision."""
@@ -512,6 +508,20 @@ class State:
         if self._fence is not None:
             raise BadRequest(Reason.BAD_REQUEST, "an import cannot be fenced")
         return await transfer.import_rows(self._context, rows)
+
+    async def _read_objects(self, after: int, limit: int = 0) -> state_pb2.ListObjectsResponse:
+        request = state_pb2.ListObjectsRequest(
+            namespace=self._context.namespace, after_object_id=after, limit=limit
+        )
+        return await self._context.read(calls.LIST_OBJECTS, request)
+
+    async def _read_state(
+        self, object_id: int, after: str, limit: int = 0
+    ) -> state_pb2.ListStateResponse:
+        request = state_pb2.ListStateRequest(
+            namespace=self._context.namespace, object_id=object_id, after_name=after, limit=limit
+        )
+        return await self._context.read(calls.LIST_STATE, request)
 
     def _wire_fence(self, given: AnyFence | None) -> common_pb2.Fence | None:
         fence = self._fence if given is None else given
@@ -547,6 +557,14 @@ class State:
             class_name=class_name,
             only_existing=only_existing,
         )
+
+
+def _objects(rows: Sequence[state_pb2.ObjectItem]) -> list[Object]:
+    return [Object(row.object_id, row.name, row.class_name) for row in rows]
+
+
+def _items(rows: Sequence[state_pb2.StateItem]) -> list[StateItem]:
+    return [StateItem(row.name, row.value, row.mod_revision) for row in rows]
 
 
 def _check_size(value: bytes) -> None:

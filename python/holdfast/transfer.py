@@ -124,14 +124,17 @@ def _to_wire(row: Row) -> state_pb2.Row:
 def _from_wire(row: state_pb2.Row) -> Row | None:
     """Decodes a row. Returns None for a kind that this release does not know."""
     kind = row.WhichOneof("row")
+    if kind == "state":
+        value = row.state
+        return ValueRow(value.object_id, value.name, value.value)
+    if kind == "object":
+        item = row.object
+        return ObjectRow(item.object_id, item.name, item.class_name)
     if kind == "master":
-        return MasterRow(row.master.master_id, row.master.name, row.master.last_active_ms)
+        master = row.master
+        return MasterRow(master.master_id, master.name, master.last_active_ms)
     if kind == "changesource":
         source = row.changesource
         group = source.group if source.HasField("group") else None
         return ChangeSourceRow(source.changesource_id, source.name, group)
-    if kind == "object":
-        return ObjectRow(row.object.object_id, row.object.name, row.object.class_name)
-    if kind == "state":
-        return ValueRow(row.state.object_id, row.state.name, row.state.value)
     return None

@@ -3,6 +3,7 @@
 The modules, from the caller to the wire:
 - ``context``: a client's cluster, namespace and time-out.
 - ``engine``: reads, writes and streams. ``runtime`` holds its per-process state.
+- ``paging``: reads a list one page ahead.
 - ``pending``, ``session``: numbered writes.
 - ``attempts``: tries one call on any node until its deadline. ``hedge`` times parallel attempts.
 - ``answer``, ``details``: interpret a node's status.
