@@ -22,26 +22,28 @@ from holdfast import (
     masters,
     removal,
     state,
-    transfer,
     watch,
 )
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._facade import event_loop, waking
 from holdfast._facade import json_object as _json_object
+from holdfast._facade.awaiting import (
+    AsyncClient,
+    AsyncFollower,
+    AsyncLease,
+    AsyncState,
+    AsyncWatch,
+    Awaiting,
+)
 from holdfast._facade.entering import Opening, enterable
 from holdfast._facade.flavour import (
-    CLOSE_SECONDS,
     ClaimFacade,
-    ClientFacade,
     Facade,
-    FollowerFacade,
     HandleFacade,
-    LeaseFacade,
     LockFacade,
     NamedLockFacade,
     TurnFacade,
-    WatchFacade,
     binding,
     documented,
     forgo,
@@ -55,10 +57,10 @@ from holdfast._standby import background
 from holdfast._standby import standby as _standby
 from holdfast._standby import turn as _turn
 from holdfast._standby.candidate import Settings
-from holdfast.errors import LockTaken, Unavailable
+from holdfast.errors import LockTaken
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Coroutine, Generator
+    from collections.abc import Awaitable, Coroutine, Generator
 
     from typing_extensions import Concatenate, ParamSpec
 
@@ -156,7 +158,15 @@ def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any,
     return call
 
 
-class Follower(FollowerFacade):
+class _OnEventLoop(Awaiting):
+    def _outcome(self, future: Future[T]) -> Awaitable[T]:
+        return waking.wrap(future)
+
+    def _or_undone(self, operation: task.Work[T], undo: Callable[[T], object]) -> Awaitable[T]:
+        return _or_undone(operation, undo)
+
+
+class Follower(_OnEventLoop, AsyncFollower):
     """An object's values, in batches; see ``holdfast.follow.Follower``."""
 
     @overload
@@ -165,23 +175,9 @@ class Follower(FollowerFacade):
     async def next(self, seconds: float) -> Batch | None: ...
     async def next(self, seconds: float | None = None) -> Batch | None:
         """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
-        await _started(self._core.arrived(seconds))
+        if not self._backlog.admit():
+            await self._wait(partial(self._core.arrived, seconds))
         return self._core.take()
-
-    def __aiter__(self) -> Follower:
-        return self
-
-    async def __anext__(self) -> Batch:
-        await _started(self._core.arrived_or_stopping())
-        if self._core.is_stopping or (batch := self._core.take()) is None:
-            raise StopAsyncIteration
-        return batch
-
-    async def __aenter__(self) -> Follower:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.close()
 
 
 class JsonObject(Facade[_json_object.NamedObject]):
@@ -215,7 +211,7 @@ class JsonObject(Facade[_json_object.NamedObject]):
         return decode(key, await _started(write(key, _on_this_loop(encoded))))
 
 
-class State(Facade[state.State]):
+class State(_OnEventLoop, AsyncState):
     """Object state; see ``holdfast.state.State``."""
 
     get_object_id = awaitable(state.State.get_object_id)
@@ -269,22 +265,6 @@ class State(Facade[state.State]):
         updating = self._core.update(object_id, name, _on_this_loop(change))
         return await _started(updating)
 
-    async def export(self) -> AsyncIterator[list[transfer.Row]]:
-        """Exports all rows of the namespace with their ids, at one revision, in parts.
-
-        Raises:
-            Unavailable: no node answered, or the stream broke; start a new export.
-        """
-        export = await _started(self._core.export())
-        try:
-            while True:
-                rows = await _started(export.next())
-                if rows is None:
-                    return
-                yield rows
-        finally:
-            export.close()
-
 
 class ChangeSources(Facade[changesources.ChangeSources]):
     """Change sources and their owners; see ``holdfast.changesources.ChangeSources``."""
@@ -329,7 +309,7 @@ class Cluster(Facade[cluster.Cluster]):
     members = awaitable(cluster.Cluster.members)
 
 
-class LeaseHolder(LeaseFacade):
+class LeaseHolder(_OnEventLoop, AsyncLease):
     """A live lease that renews itself; see ``holdfast.lease.LeaseHolder``.
 
     The renewals do not run on the event loop, so a blocked event loop does not lose the lease.
@@ -361,33 +341,6 @@ class LeaseHolder(LeaseFacade):
     async def lost(self) -> Loss:
         """Waits until the lease is lost, and returns why."""
         return await _lost(self._core)
-
-    @contextlib.asynccontextmanager
-    async def owning(self, changesource_id: int) -> AsyncIterator[Fence]:
-        """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
-
-        If an operator moves the change source, the block goes on and a warning is logged. Use
-        :meth:`hold_claim` to be told.
-
-        Raises:
-            LeaseLost: the lease was lost before or during the call, or in the block without the
-                program noticing.
-            RuntimeError: another block of this lease owns it or waits for it.
-        """
-        held = await _or_undone(self._owning.own(changesource_id), self._owning.forgo)
-        is_failing = True
-        try:
-            yield held.fence
-            is_failing = False
-        finally:
-            await waking.wrap(self._owning.disown(held, is_failing=is_failing))
-
-    async def __aenter__(self) -> LeaseHolder:
-        self._blocks.enter()
-        return self
-
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
 
 
 class HeldClaim(ClaimFacade):
@@ -501,25 +454,12 @@ class Locks(Facade[locks.Locks]):
     lock = wrapping(locks.Locks.lock, NamedLock)
 
 
-class Watch(WatchFacade):
+class Watch(_OnEventLoop, AsyncWatch):
     """A stream of changes, in order; see ``holdfast.watch.Watch``."""
 
     async def next(self) -> Change:
         """See ``holdfast.watch.Watch.next``. Cancelling it loses no change."""
-        await _started(self._core.arrived())
-        return self._core.take()
-
-    def __aiter__(self) -> Watch:
-        return self
-
-    async def __anext__(self) -> Change:
-        return await self.next()
-
-    async def __aenter__(self) -> Watch:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.close()
+        return await self.__anext__()
 
 
 class Turn(TurnFacade):
@@ -655,7 +595,7 @@ class _End(asyncio.Future):  # type: ignore[type-arg] # Python 3.9 cannot say of
             self.set_result(None)
 
 
-class Client(ClientFacade):
+class Client(_OnEventLoop, AsyncClient):
     """A client of one cluster, for asyncio; see ``holdfast.Client`` for the arguments."""
 
     @property
@@ -743,11 +683,3 @@ class Client(ClientFacade):
             Unavailable: no node answered; the locks, leases and session then expire.
         """
         await waking.wrap(self._close())
-
-    async def __aenter__(self) -> Client:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        # If no node answers, the session expires.
-        with contextlib.suppress(Unavailable):
-            await waking.wrap(self._close(CLOSE_SECONDS))

@@ -22,6 +22,7 @@ from holdfast._facade.flavour import (
     LeaseFacade,
     LockFacade,
     NamedLockFacade,
+    ReaderFacade,
     TurnFacade,
     WatchFacade,
     binding,
@@ -88,6 +89,11 @@ def _holding(
     return method
 
 
+def _wait(reader: ReaderFacade[Any], arrived: task.Make[None]) -> None:
+    waiting.run(arrived)
+    reader._backlog.begin_run()
+
+
 class Follower(FollowerFacade):
     """An object's values, in batches; see ``holdfast.follow.Follower``. Iterate over it."""
 
@@ -97,19 +103,19 @@ class Follower(FollowerFacade):
     def next(self, seconds: float) -> Batch | None: ...
     def next(self, seconds: float | None = None) -> Batch | None:
         """See ``holdfast.follow.Follower.next``. Interrupting the wait loses no batch."""
-        if not self._core.has_arrived:
-            waiting.run(partial(self._core.arrived, seconds))
+        if not self._backlog.admit():
+            _wait(self, partial(self._core.arrived, seconds))
         return self._core.take()
 
     def __iter__(self) -> Follower:
         return self
 
     def __next__(self) -> Batch:
-        if not self._core.has_arrived:
-            waiting.run(self._core.arrived_or_stopping)
-        if self._core.is_stopping:
+        if not self._backlog.admit():
+            _wait(self, self._core.arrived_or_stopping)
+        if self._core.is_stopping or (batch := self._core.take()) is None:
             raise StopIteration
-        return self.next()
+        return batch
 
     def __enter__(self) -> Follower:
         return self
@@ -233,12 +239,9 @@ class State(Facade[state.State]):
         Raises:
             Unavailable: no node answered, or the stream broke; start a new export.
         """
-        export = waiting.run(self._core.export)
+        export = waiting.run(self._core.export, transfer.Export.close)
         try:
-            while True:
-                rows = waiting.run(export.next)
-                if rows is None:
-                    return
+            while (rows := waiting.run(export.next)) is not None:
                 yield rows
         finally:
             export.close()
@@ -486,8 +489,8 @@ class Watch(WatchFacade):
 
     def next(self) -> Change:
         """See ``holdfast.watch.Watch.next``. Interrupting the wait loses no change."""
-        if not self._core.has_arrived:
-            waiting.run(self._core.arrived)
+        if not self._backlog.admit():
+            _wait(self, self._core.arrived)
         return self._core.take()
 
     def __iter__(self) -> Watch:

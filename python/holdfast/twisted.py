@@ -2,11 +2,15 @@
 
 Connects with the first call. The reactor's thread only passes requests on, and importing this
 module installs no reactor. Cancelling a Deferred cancels its call.
+
+In a coroutine, ``async with`` and ``async for`` work as in ``holdfast.aio``. ``export`` and
+``owning`` return no Deferred, and need those statements.
 """
 
 from __future__ import annotations
 
 import inspect
+from collections import deque
 from concurrent.futures import Future
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union, overload
@@ -28,18 +32,22 @@ from holdfast import (
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._facade import json_object as _json_object
+from holdfast._facade.awaiting import (
+    AsyncClient,
+    AsyncFollower,
+    AsyncLease,
+    AsyncState,
+    AsyncWatch,
+    Awaiting,
+)
 from holdfast._facade.entering import Entering
 from holdfast._facade.flavour import (
     ClaimFacade,
-    ClientFacade,
     Facade,
-    FollowerFacade,
     HandleFacade,
-    LeaseFacade,
     LockFacade,
     NamedLockFacade,
     TurnFacade,
-    WatchFacade,
     binding,
     documented,
     forgo,
@@ -59,6 +67,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._facade.backlog import Backlog
     from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
     from holdfast.follow import Batch
@@ -181,8 +190,50 @@ def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, 
     return call
 
 
-class Follower(FollowerFacade):
-    """An object's values, in batches; see ``holdfast.follow.Follower``. Takes ``async for``."""
+class _OnReactor(Awaiting):
+    def _outcome(self, future: Future[T]) -> Awaitable[T]:
+        return deferred_of(future)
+
+    def _or_undone(self, operation: task.Work[T], undo: Callable[[T], object]) -> Awaitable[T]:
+        return _or_undone(operation, undo)
+
+
+class _Reader(_OnReactor):
+    """A watch or a follower, whose Deferreds have never fired when they are returned.
+
+    Otherwise they could not be cancelled, and a callback that asks for the next item would recurse
+    through the whole backlog. Its Deferred fires from a loop instead, once the callback returns.
+    """
+
+    _backlog: Backlog
+    _due: deque[Deferred[None]] | None = None
+    """The Deferreds that the loop has yet to fire; None outside the loop."""
+
+    def _when(self, arrived: task.Make[None]) -> Deferred[None]:
+        ready: Deferred[None]
+        if self._due is not None and self._backlog.admit():
+            ready = Deferred()
+            self._due.append(ready)
+            return ready
+        self._backlog.end_run()
+        waiting = deferred_of(task.start(arrived))
+        ready = Deferred(lambda _: waiting.cancel())
+        waiting.addCallbacks(lambda _: self._fire(ready), ready.errback)
+        return ready
+
+    def _fire(self, first: Deferred[None]) -> None:
+        self._backlog.begin_run()
+        due = self._due = deque([first])
+        try:
+            while due:
+                if not (ready := due.popleft()).called:
+                    ready.callback(None)
+        finally:
+            self._due = None
+
+
+class Follower(_Reader, AsyncFollower):
+    """An object's values, in batches; see ``holdfast.follow.Follower``."""
 
     @overload
     def next(self, seconds: None = None) -> Deferred[Batch]: ...
@@ -190,17 +241,8 @@ class Follower(FollowerFacade):
     def next(self, seconds: float) -> Deferred[Batch | None]: ...
     def next(self, seconds: float | None = None) -> Deferred[Batch] | Deferred[Batch | None]:
         """See ``holdfast.follow.Follower.next``. Cancelling it loses no batch."""
-        arrived = deferred_of(task.start(self._core.arrived(seconds)))
+        arrived = self._when(partial(self._core.arrived, seconds))
         return arrived.addCallback(lambda _: self._core.take())
-
-    def __aiter__(self) -> Follower:
-        return self
-
-    async def __anext__(self) -> Batch:
-        await deferred_of(task.start(self._core.arrived_or_stopping()))
-        if self._core.is_stopping or (batch := self._core.take()) is None:
-            raise StopAsyncIteration
-        return batch
 
 
 class JsonObject(Facade[_json_object.NamedObject]):
@@ -239,7 +281,7 @@ def _encoding(key: str, make: Callable[..., Any]) -> Callable[..., Coroutine[Any
     return _from_engine(lambda *old: _call(make, *old).addCallback(partial(encode, key)))
 
 
-class State(Facade[state.State]):
+class State(_OnReactor, AsyncState):
     """Object state; see ``holdfast.state.State``."""
 
     get_object_id = deferred(state.State.get_object_id)
@@ -338,10 +380,13 @@ class Cluster(Facade[cluster.Cluster]):
     members = deferred(cluster.Cluster.members)
 
 
-class LeaseHolder(LeaseFacade):
+class LeaseHolder(_OnReactor, AsyncLease):
     """A live lease that renews itself; see ``holdfast.lease.LeaseHolder``.
 
     The renewals do not run on the reactor's thread, so a blocked reactor does not lose the lease.
+    Its ``async with`` block can be entered once, and closes the lease at its end. Leaving it raises
+    ``LeaseLost`` if the lease was lost, unless the program has seen that or another exception is in
+    flight.
     """
 
     release = deferred(lease.LeaseHolder.release)
@@ -476,13 +521,12 @@ class Locks(Facade[locks.Locks]):
     lock = wrapping(locks.Locks.lock, NamedLock)
 
 
-class Watch(WatchFacade):
+class Watch(_Reader, AsyncWatch):
     """A stream of changes, in order; see ``holdfast.watch.Watch``."""
 
     def next(self) -> Deferred[Change]:
         """See ``holdfast.watch.Watch.next``. Cancelling it loses no change."""
-        arrived = deferred_of(task.start(self._core.arrived()))
-        return arrived.addCallback(lambda _: self._core.take())
+        return self._when(self._core.arrived).addCallback(lambda _: self._core.take())
 
 
 class Turn(TurnFacade):
@@ -596,7 +640,7 @@ async def _perform(run: _standby.Run[Any], turn: _turn.Turn, work: Callable[[Tur
     return outcome[0]
 
 
-class Client(ClientFacade):
+class Client(_OnReactor, AsyncClient):
     """A client of one cluster, for Twisted; see ``holdfast.Client`` for the arguments."""
 
     @property
@@ -644,7 +688,7 @@ class Client(ClientFacade):
 
     def hold_lease(
         self, name: str, instance: Instance, ttl: float, *, grace: float = 0.0
-    ) -> Deferred[LeaseHolder]:
+    ) -> _Opening[LeaseHolder]:
         """Opens a lease for a master and keeps it alive; see ``holdfast.lease.LeaseHolder.open``.
 
         Raises:
@@ -654,9 +698,9 @@ class Client(ClientFacade):
             OutcomeUnknown: a lease may have been granted; it then expires.
         """
         opening = self._open_lease(name, instance, ttl, grace)
-        return _or_undone(wrapped(opening, LeaseHolder), give_up)
+        return _Opening(_or_undone(wrapped(opening, LeaseHolder), give_up))
 
-    def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> Deferred[Watch]:
+    def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> _Opening[Watch]:
         """Watches the changes that match any of the filters, or all changes of the namespace.
 
         Every change that is acknowledged after the Deferred fires will be reported.
@@ -670,7 +714,7 @@ class Client(ClientFacade):
             Compacted: no node still has the changes from there on.
         """
         opening = watch.Watch.open(self.context, filters, from_revision)
-        return _or_undone(opening, watch.Watch.close).addCallback(Watch)
+        return _Opening(_or_undone(opening, watch.Watch.close).addCallback(Watch))
 
     def close(self) -> Deferred[None]:
         """Frees the client's locks and leases, ends its session, and closes all connections.

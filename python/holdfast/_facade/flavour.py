@@ -20,6 +20,7 @@ from holdfast._engine.context import Context
 from holdfast._engine.credential import path_of
 from holdfast._engine.engine import Engine
 from holdfast._engine.environment import chosen_namespace, endpoints_of
+from holdfast._facade.backlog import Backlog
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import turn as _turn
@@ -45,6 +46,7 @@ Core = TypeVar("Core")
 T = TypeVar("T")
 F = TypeVar("F")
 Grant = TypeVar("Grant", bound="LeaseFacade | LockFacade | ClaimFacade")
+Read = TypeVar("Read", bound="watch.Watch | follow.Follower")
 Self = TypeVar("Self", bound="ClientFacade")
 
 DEFAULT_ENDPOINT = "127.0.0.1:7480"
@@ -329,12 +331,17 @@ class HandleFacade(Facade[Background]):
         return self._core.last_error
 
 
-class WatchFacade(Facade[watch.Watch]):
-    """The non-blocking methods of a watch. The garbage collector closes it."""
+class ReaderFacade(Facade[Read]):
+    """A watch or a follower. The garbage collector closes it."""
 
-    def __init__(self, core: watch.Watch) -> None:
+    def __init__(self, core: Read) -> None:
         super().__init__(core)
+        self._backlog = Backlog(core)
         loop.here().call_when_freed(self, core.close)
+
+
+class WatchFacade(ReaderFacade[watch.Watch]):
+    """The non-blocking methods of a watch."""
 
     @property
     def revision(self) -> int:
@@ -349,12 +356,8 @@ class WatchFacade(Facade[watch.Watch]):
         self._core.close()
 
 
-class FollowerFacade(Facade[follow.Follower]):
-    """The non-blocking methods of a follower. The garbage collector closes it."""
-
-    def __init__(self, core: follow.Follower) -> None:
-        super().__init__(core)
-        loop.here().call_when_freed(self, core.close)
+class FollowerFacade(ReaderFacade[follow.Follower]):
+    """The non-blocking methods of a follower."""
 
     def close(self) -> None:
         """Stops following. A pending call for the next batch raises ``CancelledError``."""

@@ -88,7 +88,7 @@ class Twisted:
         return function
 
     def start(self, call: Any) -> Any:
-        return call
+        return defer.ensureDeferred(call)
 
     def wait(self, future: Future[Any]) -> Any:
         return holdfast.twisted.deferred_of(future)

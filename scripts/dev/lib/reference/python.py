@@ -156,7 +156,7 @@ def _described(owner: str, members: list[Item]) -> Iterator[str]:
 
 
 def _is_private(class_: Item) -> bool:
-    return bool(class_.name.startswith("_") or class_.module.name == "flavour")
+    return bool(class_.name.startswith("_") or "._facade." in class_.path)
 
 
 def _definition(item: Item) -> Iterator[str]:
