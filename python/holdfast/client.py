@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
-from holdfast._engine import loop, task, waiting
+from holdfast._engine import green, loop, task, waiting
 from holdfast._facade import json_object as _json_object
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
@@ -91,7 +91,10 @@ def _holding(
 
 def _wait(reader: ReaderFacade[Any], arrived: task.Make[None]) -> None:
     waiting.run(arrived)
-    reader._backlog.begin_run()
+    if green.is_patched():
+        reader._backlog.begin_run()
+    else:
+        reader._backlog.begin_unlimited_run()
 
 
 class Follower(FollowerFacade):

@@ -10,6 +10,7 @@ on the package's thread.
 
 from __future__ import annotations
 
+import math
 from typing import Protocol
 
 from holdfast._engine import clock
@@ -30,7 +31,7 @@ class Backlog:
 
     def __init__(self, source: _Source) -> None:
         self._source = source
-        self._left = 0
+        self._left: float = 0
         self._until = 0.0
 
     def admit(self) -> bool:
@@ -44,6 +45,10 @@ class Backlog:
     def begin_run(self) -> None:
         """Notes that a wait has completed."""
         self._left, self._until = RUN_ITEMS_MAX, clock.monotonic() + RUN_SECONDS_MAX
+
+    def begin_unlimited_run(self) -> None:
+        """As :meth:`begin_run`, for a real thread, which holds up no other."""
+        self._left = self._until = math.inf
 
     def end_run(self) -> None:
         """Notes that a wait begins."""

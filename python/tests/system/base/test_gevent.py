@@ -43,6 +43,24 @@ def test_thread_pool_and_greenlets_share_a_client(run, first):  # noqa: F811
     assert run(program, PATCH) == ["[2, 3, 4, 5]", "handler"]
 
 
+def test_a_backlog_lets_other_greenlets_run(run):  # noqa: F811
+    program = """
+        from holdfast.transfer import ValueRow
+        from holdfast.watch import StateFilter
+
+        client = connect()
+        id_ = client.state.get_object_id("backlog", "Test")
+        watch = client.watch(StateFilter(id_))
+        client.state.import_rows([ValueRow(id_, str(n), b"") for n in range(300)])
+        next(watch)  # One response has brought all of them.
+        other = gevent.spawn(lambda: None)
+        for _ in range(299):
+            next(watch)
+        say(other.ready())
+    """
+    assert run(program, PATCH) == ["True", "handler"]
+
+
 def test_a_signal_handler_begins_a_stop_and_is_refused_other_calls(run, client):  # noqa: F811
     program = """
         import signal
