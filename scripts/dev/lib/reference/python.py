@@ -164,7 +164,9 @@ def _definition(item: Item) -> Iterator[str]:
     if found.is_function:
         prefix = "".join(f"@{one.value}\n" for one in getattr(item, "decorators", ()))
         prefix += "async " if "async" in item.labels else ""
-        yield _signature(prefix + item.name, found, found.returns)
+        # To its users, Twisted's private subclass is a Deferred.
+        returns = str(found.returns or "").replace("_Opening[", "Deferred[")
+        yield _signature(prefix + item.name, found, returns)
     else:
         yield code(f"{item.name} = {item.value}", "python")
     yield from _docstring(item)
