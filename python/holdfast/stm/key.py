@@ -35,6 +35,7 @@ _INFINITY = 0x14
 _TEXT = 0x20
 _BYTES = 0x21
 _TUPLE = 0x30
+_TEXT_TAG = bytes([_TEXT])
 # Ends texts, byte strings and tuples.
 _END = b"\x00"
 # Follows a zero byte that is data, not a terminator.
@@ -99,6 +100,8 @@ def encode_prefix(part: Part) -> bytes:
 def decode(encoded: bytes) -> Key:
     """Decodes a key. Whole numbers become ints, and invalid bytes a :class:`RawKey`."""
     try:
+        if encoded[:1] == _TEXT_TAG and encoded.find(_END) == len(encoded) - 1:
+            return encoded[1:-1].decode("utf-8", "surrogatepass")  # the usual key, in one step
         return decode_part(encoded)
     except ValueError:
         return RawKey(encoded)
@@ -127,7 +130,7 @@ def _encode_part(part: object, depth: int, out: list[bytes]) -> None:
     elif isinstance(part, float):
         out.append(_encode_float(part))
     elif isinstance(part, str):
-        out += [bytes([_TEXT]), _escaped(part.encode("utf-8", "surrogatepass")), _END]
+        out += [_TEXT_TAG, _escaped(part.encode("utf-8", "surrogatepass")), _END]
     elif isinstance(part, bytes):
         out += [bytes([_BYTES]), _escaped(part), _END]
     elif isinstance(part, tuple):

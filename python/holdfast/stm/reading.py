@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from holdfast._call import Call
 from holdfast._engine import clock
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, common_pb2, stm_pb2
@@ -18,6 +19,10 @@ if TYPE_CHECKING:
     from holdfast.client import Client
 
     from .value import Variable
+
+_GET = calls.GET_VARIABLES
+_GET_ONE = Call(_GET.service, _GET.name, _GET.request, _GET.response)
+"""The same call in the pipeline, at half the cost. One variable is no larger than a value."""
 
 
 class Reader:
@@ -74,8 +79,9 @@ class Reader:
             keys=keys,
             only_versions=only_versions,
         )
+        call = _GET_ONE if len(keys) == 1 else _GET
         reading = self.client.engine.read(
-            calls.GET_VARIABLES, request, deadline=deadline, cluster=cluster, reach_within=budget
+            call, request, deadline=deadline, cluster=cluster, reach_within=budget
         )
         response = result_of(reading)
         read_from = response.header.cluster_id

@@ -64,6 +64,10 @@ class Codec(enum.Enum):
     """A Python pickle. Loading it can run any code."""
 
 
+_CODECS = {codec.value: codec for codec in Codec}
+"""The codecs by tag. An unknown tag counts as bytes."""
+
+
 class CodecError(HoldfastError, TypeError):
     """A value cannot be encoded or decoded."""
 
@@ -139,7 +143,7 @@ class Content:
         )
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Variable:
     """A variable."""
 
@@ -155,6 +159,20 @@ class Variable:
     """Which pickles :attr:`value` loads; see :meth:`Content.decode`."""
     cluster: str = field(default="", repr=False, compare=False)
     """The cluster that it was read from; empty if unknown."""
+
+    def __init__(
+        self,
+        key: Key,
+        version: int,
+        mod_revision: int,
+        content: Content | None,
+        allow_pickle: bool | Allowed = False,
+        cluster: str = "",
+    ) -> None:
+        # The generated method of a frozen class takes three times as long, which a listing feels.
+        own = self.__dict__
+        own["key"], own["version"], own["mod_revision"] = key, version, mod_revision
+        own["content"], own["allow_pickle"], own["cluster"] = content, allow_pickle, cluster
 
     @property
     def value(self) -> Any:
@@ -188,9 +206,10 @@ def from_wire(
     cluster: str, found: stm_pb2.Variable, has_value: bool, allow_pickle: bool | Allowed
 ) -> Variable:
     """A variable from a response; ``has_value`` tells whether that includes its value."""
-    content = Content(_codec(found.codec), found.value) if has_value and found.version else None
-    key = decode(found.key)
-    return Variable(key, found.version, found.mod_revision, content, allow_pickle, cluster)
+    version, content = found.version, None
+    if has_value and version:
+        content = Content(_CODECS.get(found.codec, Codec.BYTES), found.value)
+    return Variable(decode(found.key), version, found.mod_revision, content, allow_pickle, cluster)
 
 
 def _not_allowed(name: str) -> CodecError:
@@ -198,12 +217,6 @@ def _not_allowed(name: str) -> CodecError:
         f"the value uses {name!r}, which is not allowed; if you trust it, give the store "
         f"allow=[{name!r}], or allow_pickle=True if you trust all writers to run code here"
     )
-
-
-def _codec(tag: int) -> Codec:
-    """The codec of a tag; unknown tags count as bytes."""
-    known = (Codec.JSON, Codec.PICKLE)
-    return next((codec for codec in known if codec.value == tag), Codec.BYTES)
 
 
 def _fits_json(value: Any, depth: int, seen: set[int]) -> bool:
