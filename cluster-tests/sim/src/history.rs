@@ -195,6 +195,8 @@ pub struct UnderSlowness {
     pub ended: Duration,
     /// The nodes that ran until then, with disks that finished their syncs.
     pub sound: BTreeSet<u64>,
+    /// The follower that was too far away for its pings.
+    pub far: Option<u64>,
     /// How long writes may pause; `None` if the sound nodes are no majority.
     pub pause_max: Option<Duration>,
     /// How many terms began.
@@ -233,6 +235,8 @@ pub struct Look {
     pub ready: BTreeSet<u64>,
     /// The nodes whose verdict was healthy or degraded.
     pub writable: BTreeSet<u64>,
+    /// The nodes whose verdict counted on every member.
+    pub confident: BTreeSet<u64>,
 }
 
 /// Everything that was seen in one run.

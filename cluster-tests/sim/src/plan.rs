@@ -76,7 +76,10 @@ impl Plan {
             return plan;
         }
         if seed >= SLOW {
-            let slowness = Slowness::draw(plan.nodes, &mut random);
+            let slowness = match (seed - SLOW) % 16 {
+                13 => Slowness { has_far_follower: true, ..Slowness::default() },
+                _ => Slowness::draw(plan.nodes, &mut random),
+            };
             // The clients of all connectors need more bandwidth than a throttled link has.
             let is_busy = !slowness.is_throttled && random.random_bool(0.1);
             let is_loaded =

@@ -1,4 +1,5 @@
 //! Slowness that lasts: slow and hung disks, little bandwidth and refused connections, combined with a change of leader.
+//! Some runs instead have one follower that is too far away.
 //!
 //! A writer at each node always has a write in flight, and the run notes what each node says about the cluster.
 
@@ -21,6 +22,8 @@ use crate::witnesses::request;
 /// The bytes a second of a throttled link, and the time that the large write needs there.
 const RATE: u32 = 32_000;
 const TRANSFER: Duration = Duration::from_secs(16);
+/// The round trip to a follower that is too far away. Entries still reach it, but pings time out.
+const TOO_FAR: Duration = Duration::from_secs(2);
 /// How long all disks stall in [`Upset::Stall`]. It outlasts the first timeout of an append.
 const STALL: Duration = Duration::from_secs(8);
 /// An election and a write need six syncs in a row, and each may wait for the sync in progress.
@@ -33,7 +36,7 @@ const STEP: Duration = Duration::from_millis(500);
 const LOAD_STEP: Duration = Duration::from_millis(10);
 
 /// The lasting faults of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Slowness {
     /// The mean time of a sync on the `slow` nodes.
     pub sync: Duration,
@@ -47,14 +50,17 @@ pub struct Slowness {
     pub is_throttled: bool,
     /// Whether one more client writes small values in quick succession.
     pub is_loaded: bool,
+    /// Whether one follower is too far from all other nodes.
+    pub has_far_follower: bool,
     /// What happens once the faults have begun.
     pub upset: Upset,
 }
 
 /// A single event during the slowness.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Upset {
     /// There is no such event.
+    #[default]
     Nothing,
     /// The leader is asked to hand over.
     HandOver,
@@ -83,6 +89,7 @@ impl Slowness {
             walled,
             is_throttled: random.random_bool(0.2),
             is_loaded: false,
+            has_far_follower: false,
             upset: [Nothing, HandOver, Kill, SwitchOff, Stall][random.random_range(0..5)],
         }
     }
@@ -108,9 +115,10 @@ impl Slowness {
         let (before_upset, before_large, term) = (moment(), moment(), latest_term(world));
         let (began, pause_max) = (sim::now(), self.pause_max());
         let ended = began + before_upset + pause_max + OBSERVED_FOR;
+        let far = self.has_far_follower.then_some(node);
         shared.recorder.lock().under_slowness =
-            Some(UnderSlowness { began, ended, ..UnderSlowness::default() });
-        self.begin(world, ended - began);
+            Some(UnderSlowness { began, ended, far, ..UnderSlowness::default() });
+        self.begin(world, far, ended - began);
         for (node, session) in sessions {
             sim::spawn(write(shared.clone(), node, session, ended));
         }
@@ -133,7 +141,12 @@ impl Slowness {
         self.upset(world, world.leader().unwrap_or(first)).await;
         let upset = sim::now();
         sim::sleep(ended - upset).await;
-        let is_sound = |id: &u64| world.lead(*id).is_some() && !self.hung.contains(id);
+        let is_sound =
+            |id: &u64| world.lead(*id).is_some() && !self.hung.contains(id) && far != Some(*id);
+        for (far, other) in far.iter().flat_map(|far| world.ids().into_iter().map(|id| (*far, id)))
+        {
+            world.set_round_trip(far, other, Duration::ZERO);
+        }
         let sound: BTreeSet<u64> = world.ids().into_iter().filter(is_sound).collect();
         let has_majority = sound.len() > world.ids().len() / 2;
         record(shared, |seen| {
@@ -145,13 +158,16 @@ impl Slowness {
         Ok(())
     }
 
-    fn begin(&self, world: &World, lasts: Duration) {
+    fn begin(&self, world: &World, far: Option<u64>, lasts: Duration) {
         self.slow.iter().for_each(|id| world.delay_syncs(*id, self.sync));
         self.hung.iter().for_each(|id| world.stall_disk(*id, lasts));
         for from in world.ids() {
             for to in world.ids().into_iter().filter(|to| *to != from) {
                 if self.walled.contains(&from) || self.walled.contains(&to) {
                     world.wall(from, to);
+                }
+                if far == Some(from) {
+                    world.set_round_trip(from, to, TOO_FAR);
                 }
                 if self.is_throttled {
                     world.throttle(from, to, RATE);
@@ -241,6 +257,7 @@ async fn look(shared: Shared, ends: Duration) {
             served_term: leader.filter(|lead| lead.leader.is_some()).map(|lead| lead.term),
             ready: those(World::is_ready),
             writable: those(World::says_writes_work),
+            confident: those(World::counts_on_all),
         };
         world.note(format_args!("{look:?}"));
         record(&shared, |seen| seen.looks.push(look));

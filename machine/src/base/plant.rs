@@ -64,6 +64,8 @@ pub enum Plant {
     NothingBorrowed,
     /// A leader sends each entry at once, however many appends a slow follower has yet to answer.
     AppendsUnlimited,
+    /// The verdict counts on a member that acknowledges entries, although the leader's other calls to it fail.
+    FailingLinkIgnored,
 }
 
 thread_local! {

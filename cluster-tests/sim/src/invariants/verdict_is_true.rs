@@ -1,4 +1,5 @@
 //! Under lasting slowness, the verdict and readiness agree with whether writes commit within ten seconds.
+//! No verdict counts on a follower whose links keep failing.
 // guarantee: one-health-verdict
 
 use std::time::Duration;
@@ -14,6 +15,8 @@ const STOPPED_AFTER: Duration = Duration::from_secs(10).saturating_add(LAG_MAX);
 const WORKING_AFTER: Duration = Duration::from_secs(10);
 /// Writes work if no acknowledgement is longer in coming: ten seconds, less the error of the nodes' measurement.
 const WRITE_MAX: Duration = Duration::from_secs(9);
+/// How long the nodes may take to notice such a follower: one failed call, and the report of it.
+const FAILING_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let Some(seen) = &history.under_slowness else { return Vec::new() };
@@ -30,6 +33,12 @@ pub(super) fn check(history: &History) -> Vec<String> {
             && !(look.ready.is_empty() && look.writable.is_empty())
         {
             found.push(format!("nothing is committed since {:?}, but {look:?}", committed.1));
+        }
+        if let Some(far) = seen.far
+            && look.at > seen.began + FAILING_AFTER
+            && !look.confident.is_empty()
+        {
+            found.push(format!("the links of n{far} fail, but {look:?}"));
         }
         let denies = |node: &&u64| {
             !(look.writable.contains(node)
