@@ -5,7 +5,7 @@ use std::pin::Pin;
 use clap::ArgMatches;
 use tokio::runtime::Builder;
 
-use super::{Command, empty_namespace, help};
+use super::{Command, GuardCommand, empty_namespace, help};
 use crate::cluster::local::Places;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
@@ -30,7 +30,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Completions { shell } => Ok(help::completions(*shell, output)),
         Command::Help { topic } => help::help(topic, output),
         Command::Version => Ok(help::version(output)),
-        Command::Guarded(args) => guarded::guard::become_command(args),
+        Command::Guard(GuardCommand::Guarded(args)) => guarded::guard::become_command(args),
         // The benchmark runs many clients in one process, so it uses all cores.
         Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
         Command::Up(_) if container::is_first() => Err(container::no_local_cluster()),
@@ -53,7 +53,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::State(args) => wait(state::run(args, output)),
         Command::Changesource(args) => wait(changesource::run(args, output)),
         Command::Lock(args) => wait(lock::run(args, output)),
-        Command::Guard(args) => wait(guarded::guard::run(args)),
+        Command::Guard(GuardCommand::Guard(args)) => wait(guarded::guard::run(args)),
         Command::Master(args) => wait(master::run(args, output)),
         Command::Stm(args) => wait(stm::run(args, output)),
         Command::Object(args) => wait(object::run(args, output)),

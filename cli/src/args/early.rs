@@ -7,12 +7,15 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 use serde::de::IgnoredAny;
 
-use super::{Args, groups};
+use super::{Args, GuardCommand, groups};
+use crate::output::Format;
 
 /// The clap definition of the command line, including the early options. Used for parsing, help and completions.
+///
+/// Building it is a large part of a short command's time, so a line that parses builds it only once.
 pub(crate) fn command() -> Command {
     let command = Args::command();
     // The `state` subcommand defines all of the early options, so copy their definitions from it.
@@ -29,13 +32,25 @@ pub(crate) fn command() -> Command {
 
 /// Parses a command line whose first word is the program name. The `ArgMatches` record the source of each value.
 pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Error> {
+    // `lock` and `claim` start this program twice more, and neither process needs the definition of the other commands.
+    if words.get(1).and_then(|word| word.to_str()).is_some_and(GuardCommand::has_subcommand) {
+        let root = GuardCommand::augment_subcommands(Command::new("holdfast"));
+        let matches = root.try_get_matches_from(words)?;
+        let command = super::Command::Guard(GuardCommand::from_arg_matches(&matches)?);
+        return Ok((Args { output: Format::Text, command }, matches));
+    }
     let matches = matches(words)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
     Ok((args, matches))
 }
 
 fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let (words, mut command) = (in_order(words), groups::grouped(command()));
+    let mut command = command();
+    let words = in_order(&command, words);
+    // Only a line that does not begin with a command can ask for the list of commands.
+    if words.get(1).is_none_or(|word| command.find_subcommand(word).is_none()) {
+        command = groups::grouped(command);
+    }
     if words.iter().any(|word| word == "--") {
         // Rename the subcommands so that no word matches them. `lock release -- make` then takes the lock "release".
         let unspeakable = |verb: Command| {
@@ -75,20 +90,19 @@ fn with_hyphen_values(command: Command) -> Command {
 }
 
 /// Reorders the words so that the command precedes its options: `--name x state` becomes `state --name x`.
-pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
-    let (root, with_early) = (Args::command(), command());
+/// `root` comes from [`command`], and is not built yet.
+pub(crate) fn in_order(root: &Command, words: Vec<OsString>) -> Vec<OsString> {
     let mut words = words.into_iter();
     let mut ordered: Vec<OsString> = words.next().into_iter().collect();
     let mut moved = Vec::new();
     while let Some(word) = words.next() {
-        let Some(arg) = option(&with_early, &word) else {
+        let Some(arg) = option(root, &word) else {
             // This word is the command or an unknown option.
             ordered.push(word);
             break;
         };
         let is_alone = arg.get_action().takes_values() && !has_value(&word);
-        let is_early = root.get_arguments().all(|own| own.get_id() != arg.get_id());
-        let to = if is_early { &mut moved } else { &mut ordered };
+        let to = if arg.is_global_set() { &mut ordered } else { &mut moved };
         to.push(word);
         if is_alone {
             to.extend(words.next());
@@ -139,7 +153,7 @@ mod tests {
             ("holdfast --endpoints", "holdfast --endpoints"),
             ("holdfast", "holdfast"),
         ] {
-            assert_eq!(in_order(words(early)), words(late), "{early}");
+            assert_eq!(in_order(&command(), words(early)), words(late), "{early}");
         }
         let parsed = |line| format!("{:?}", parse(words(line)).unwrap().0);
         let late = parsed("holdfast members list --endpoints a:1 --timeout 5s -o json");

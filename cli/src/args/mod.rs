@@ -126,15 +126,22 @@ pub(crate) enum Command {
     /// Do numbered jobs, as the command of a local master
     #[command(name = "__work", hide = true)]
     Work(masters::work::WorkArgs),
+    #[command(flatten)]
+    Guard(GuardCommand),
+    /// Run the proxy between the nodes of a local cluster
+    #[command(name = "__network", hide = true)]
+    Network(network::process::NetworkArgs),
+}
+
+/// The two processes between the holder of a lock or a claim and the user's command.
+#[derive(Debug, Subcommand)]
+pub(crate) enum GuardCommand {
     /// Run a command, and end it before its lock or claim is lost
     #[command(name = "__guard", hide = true)]
     Guard(guarded::guard::GuardArgs),
     /// Execute a command so that it is killed when its guard exits
     #[command(name = "__guarded", hide = true)]
     Guarded(guarded::guard::GuardedArgs),
-    /// Run the proxy between the nodes of a local cluster
-    #[command(name = "__network", hide = true)]
-    Network(network::process::NetworkArgs),
 }
 
 #[cfg(test)]

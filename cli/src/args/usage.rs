@@ -95,7 +95,7 @@ fn intended<'a>(
 ) -> (&'a Command, String) {
     let mut command = root;
     let mut topic = "holdfast help".to_owned();
-    for word in early::in_order(words)
+    for word in early::in_order(&early::command(), words)
         .iter()
         .skip(1)
         .take_while(|word| unknown.is_none_or(|it| *word != it))
