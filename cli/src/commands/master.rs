@@ -117,7 +117,7 @@ async fn list(connection: &Connection, inactive_max: Duration, output: Output) -
         }
         cells.into_iter().chain([report.idle.clone().unwrap_or_default()])
     });
-    let items = masters.iter().zip(&reports).map(|(it, report)| master_json(it, report)).collect();
+    let items = masters.iter().zip(&reports).map(|(it, report)| master_json(it, report));
     output.list(schema::MASTERS, "masters", &Table::new(&header, rows), items);
     if !hidden.is_empty() {
         let hidden = counted(hidden.len(), "master");

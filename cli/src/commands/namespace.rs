@@ -73,7 +73,7 @@ pub(crate) async fn run(args: &NamespaceArgs, output: Output) -> Outcome<Exit> {
 
 async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
     let all = by_size(connection.call(connection.client.cluster().namespaces()).await?);
-    let json = all.iter().map(schema::namespaces::namespace).collect();
+    let json = all.iter().map(schema::namespaces::namespace);
     output.list(schema::NAMESPACES, "namespaces", &table(&all), json);
     withheld_lines(&all).iter().for_each(|line| output.note(line));
     for namespace in all.iter().filter(|it| it.is_being_removed) {

@@ -12,7 +12,14 @@ use holdfast_proto::text::is_control;
 /// Puts a text on one line, escaping control characters as `\n`, `\t` and `\u{1b}`. Idempotent.
 pub(crate) fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
-    push_escaped(&mut line, text, &[]);
+    push_escaped(&mut line, text, |_| None);
+    line
+}
+
+/// Like [`one_line`], but shows line breaks and tabs as blanks.
+pub(super) fn with_blanks(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    push_escaped(&mut line, text, |c| matches!(c, '\n' | '\r' | '\t').then_some(' '));
     line
 }
 
@@ -57,18 +64,22 @@ impl Audience {
         }
         let mut text = String::with_capacity(bytes.len());
         for chunk in bytes.utf8_chunks() {
-            push_escaped(&mut text, chunk.valid(), &['\n', '\t']);
+            push_escaped(&mut text, chunk.valid(), |c| matches!(c, '\n' | '\t').then_some(c));
             text.extend(chunk.invalid().escape_ascii().map(char::from));
         }
         text.into_bytes().into()
     }
 }
 
-fn push_escaped(to: &mut String, text: &str, kept: &[char]) {
-    for c in text.chars() {
-        match is_control(c) && !kept.contains(&c) {
-            true => to.extend(c.escape_debug()),
-            false => to.push(c),
+/// Appends a text. A control character is escaped, unless `instead` has a character for it.
+fn push_escaped(to: &mut String, text: &str, instead: impl Fn(char) -> Option<char>) {
+    // Most texts are printable ASCII, which is copied in one piece.
+    let plain = text.bytes().take_while(|byte| matches!(byte, b' '..=b'~')).count();
+    to.push_str(&text[..plain]);
+    for c in text[plain..].chars() {
+        match if is_control(c) { instead(c) } else { Some(c) } {
+            Some(shown) => to.push(shown),
+            None => to.extend(c.escape_debug()),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use serde_json::{Value, json};
 
 use super::withheld::Withheld;
-use super::{Audience, Format, Output, Table, with_schema, write};
+use super::{Audience, Format, Output, Table, compact, pretty, with_schema, write};
 
 /// Rows of a table that are aligned together. They take some tens of MiB at most.
 const ROWS_MAX: usize = 10_000;
@@ -70,9 +70,10 @@ impl<const N: usize> LongList<N> {
             Format::Text => self.rows.push(cells()),
             Format::Json => {
                 let comma = if self.count == 0 { "" } else { "," };
-                self.json += &format!("{comma}\n{:#}", json()).replace('\n', "\n    ");
+                self.json += comma;
+                self.json.extend(pretty(&json()).lines().flat_map(|line| ["\n    ", line]));
             }
-            Format::Jsonl => self.json += &format!("{}\n", self.labelled(json())),
+            Format::Jsonl => self.json.extend([&compact(&self.labelled(json())), "\n"]),
         }
         self.count += 1;
     }

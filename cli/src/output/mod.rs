@@ -12,6 +12,7 @@
 pub(crate) mod codes;
 mod errors;
 pub(crate) mod escape;
+mod line_buffer;
 pub(crate) mod long_list;
 mod progress;
 pub(crate) mod runbook;
@@ -29,12 +30,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ValueEnum;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FsWord, fstatfs};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 pub(crate) use codes::{Code, Exit};
 pub(crate) use errors::{Failure, Outcome};
 pub(crate) use escape::{Audience, one_line};
 pub(crate) use holdfast_node::schema::bytes as bytes_json;
+pub(crate) use line_buffer::LineBuffer;
 pub(crate) use progress::Progress;
 pub(crate) use table::{Table, or_dash};
 
@@ -115,11 +118,22 @@ impl Output {
 
     /// Prints a list as a table, or as one JSON object with the rows under the key `member`. With `-o jsonl`, prints
     /// each row on its own line, with a `schema` field added.
-    pub(crate) fn list(self, schema: &str, member: &str, table: &Table, rows: Vec<Value>) {
+    pub(crate) fn list(
+        self,
+        schema: &str,
+        member: &str,
+        table: &Table,
+        rows: impl IntoIterator<Item = Value>,
+    ) {
         match self.format {
             Format::Text => print(&table.text()),
-            Format::Json => self.answer("", || json!({ "schema": schema, member: rows })),
-            Format::Jsonl => rows.into_iter().for_each(|row| print_json(&with_schema(schema, row))),
+            Format::Json => self.answer("", || {
+                with_schema(schema, Value::from_iter([(member, Value::from_iter(rows))]))
+            }),
+            Format::Jsonl => {
+                let mut lines = LineBuffer::new();
+                rows.into_iter().for_each(|row| lines.json(&with_schema(schema, row)));
+            }
         }
     }
 
@@ -162,8 +176,8 @@ impl Output {
                 let lines: Vec<_> = lines.into_iter().map(|line| one_line(line.as_ref())).collect();
                 lines.join("\n")
             }
-            Format::Json => audience.json(format!("{:#}", json())),
-            Format::Jsonl => audience.json(json().to_string()),
+            Format::Json => audience.json(pretty(&json())),
+            Format::Jsonl => audience.json(compact(&json())),
         }
     }
 }
@@ -178,7 +192,7 @@ pub(crate) fn bytes_text(bytes: &[u8]) -> String {
 
 /// Like [`bytes_text`], but replaces line breaks and tabs with spaces, which does not change the meaning of JSON.
 pub(crate) fn bytes_line(bytes: &[u8]) -> String {
-    one_line(&bytes_text(bytes).replace(['\n', '\r', '\t'], " "))
+    str::from_utf8(bytes).map_or_else(|_| bytes_text(bytes), escape::with_blanks)
 }
 
 pub(crate) fn with_schema(schema: &str, mut object: Value) -> Value {
@@ -202,7 +216,7 @@ pub(crate) fn print_line(line: &str) {
 
 /// Prints a JSON value on one line of stdout, for commands that keep printing, such as `watch`.
 pub(crate) fn print_json(value: &Value) {
-    print(&Audience::of(&io::stdout()).json(value.to_string()));
+    print(&Audience::of(&io::stdout()).json(compact(value)));
 }
 
 /// Prints trusted text without escaping it. By default, colour codes are stripped unless stdout is a terminal.
@@ -233,6 +247,15 @@ pub(crate) fn leave_with_reader() {
     if let Err(error) = std::thread::Builder::new().name("reader".into()).spawn(wait) {
         stderr::line(&format!("warning: a closed pipe is noticed only at the next line: {error}"));
     }
+}
+
+/// JSON on one line. `Display` gives the same text, but much more slowly.
+fn compact(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("all keys are strings")
+}
+
+fn pretty(value: &Value) -> String {
+    serde_json::to_string_pretty(value).expect("all keys are strings")
 }
 
 fn print(escaped: &str) {

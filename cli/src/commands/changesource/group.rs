@@ -52,7 +52,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
         [(*group).to_owned(), owner, fence, left, names(members).join(", ")]
     });
     let rows = Table::new(&["GROUP", "OWNER", "FENCE", "LEASE LEFT", "CHANGESOURCES"], rows);
-    let json = groups.iter().map(|(group, members)| group_json(group, members)).collect();
+    let json = groups.iter().map(|(group, members)| group_json(group, members));
     output.list("holdfast.groups/v1", "groups", &rows, json);
     Ok(())
 }

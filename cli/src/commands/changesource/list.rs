@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use holdfast_client::ChangeSource;
 use holdfast_node::schema;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::claim::owner_cells;
 use super::waiters::Waiters;
 use crate::cluster::Connection;
 use crate::cluster::plugin::{self, SourceReport};
-use crate::output::{Format, Outcome, Output, Table, or_dash};
+use crate::output::{Format, Outcome, Output, Table, or_dash, with_schema};
 
 /// The JSON key under which `list` puts the change sources of masters that share a database. These sources have no id
 /// or fence, so they cannot go in the `changesources` array, where scripts expect both fields in every row.
@@ -60,18 +60,19 @@ pub(super) async fn run(
         plugin::json::add_to_source(&mut object, *report);
         object
     };
-    let found: Vec<Value> = found.iter().map(with_poll).collect();
-    let shared: Vec<Value> = shared.into_iter().map(plugin::json::source).collect();
+    let (found, shared) =
+        (found.iter().map(with_poll), shared.into_iter().map(plugin::json::source));
     let schema = schema::CHANGESOURCES;
     if filter.is_shared_only {
         output.list("holdfast.changesources.shared/v1", SHARED_MEMBER, &rows, shared);
     } else if output.format == Format::Jsonl {
         output.list(schema, "changesources", &rows, found);
     } else {
-        output.answer_lines(
-            rows.text().lines(),
-            || json!({ "schema": schema, "changesources": found, SHARED_MEMBER: shared }),
-        );
+        output.answer_lines(rows.text().lines(), || {
+            let lists =
+                [("changesources", Value::from_iter(found)), (SHARED_MEMBER, shared.collect())];
+            with_schema(schema, Value::from_iter(lists))
+        });
     }
     warnings.iter().flat_map(|warning| warning.lines()).for_each(|line| output.note(line));
     Ok(())

@@ -146,7 +146,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
         row["rotating"] = json!(rotating.contains(&credential.name));
         row
     });
-    output.list("holdfast.clients/v1", "clients", &table, json.collect());
+    output.list("holdfast.clients/v1", "clients", &table, json);
     for name in rotating {
         output.note(&format!("The old file of {name} still works: {}", finish_line(&name)));
     }

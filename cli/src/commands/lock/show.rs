@@ -14,7 +14,7 @@ use crate::words::{clock_time, human, millis};
 
 pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
     let locks = connection.call(connection.client.locks().describe_all()).await?;
-    output.list(schema::LOCKS, "locks", &rows(&locks), locks.iter().map(lock_json).collect());
+    output.list(schema::LOCKS, "locks", &rows(&locks), locks.iter().map(lock_json));
     Ok(Exit::Done)
 }
 

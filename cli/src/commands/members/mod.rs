@@ -125,7 +125,7 @@ async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<(
         ]
     });
     let rows = Table::new(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"], rows);
-    let json = members.members.iter().map(|m| row(&members, m, &seen)).collect();
+    let json = members.members.iter().map(|m| row(&members, m, &seen));
     output.list(schema::MEMBERS, "members", &rows, json);
     Ok(())
 }

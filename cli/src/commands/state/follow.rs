@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use holdfast_client::{Batch, Error, Reason};
 use holdfast_node::schema;
-use serde_json::json;
 
 use super::source::Source;
 use crate::cluster::Connection;
-use crate::output::{Exit, Format, Outcome, Output, bytes_line, leave_with_reader};
+use crate::output::{Exit, Format, LineBuffer, Outcome, Output, bytes_line, leave_with_reader};
 use crate::words::ObjectName;
 
 /// How often an object that does not exist yet is looked up.
@@ -34,10 +33,11 @@ pub(super) async fn run(
     if wants_empty {
         follower = follower.with_empty_batches();
     }
+    let mut lines = LineBuffer::new();
     let error = loop {
         let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
-        match follower.next_reporting(outage).await {
-            Ok(batch) => print(&batch, output),
+        match lines.wait_for(follower.next_reporting(outage)).await {
+            Ok(batch) => print(&mut lines, &batch, output),
             Err(error) => break error,
         }
     };
@@ -72,15 +72,22 @@ async fn found(
     }
 }
 
-fn print(Batch { revision, values, cursor, after_gap, .. }: &Batch, output: Output) {
-    let lines = values.iter().map(|(key, value)| match value {
-        Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
-        None => format!("{revision}  {key}  deleted"),
-    });
-    let values = values.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
-    // As in a watch, `-o json` prints one object per line too.
-    let format = if output.format == Format::Text { Format::Text } else { Format::Jsonl };
-    Output { format }.answer_lines(lines.chain([format!("cursor  {cursor}")]), || {
-        json!(schema::state::Batch::new(*revision, cursor, *after_gap, values))
-    });
+fn print(lines: &mut LineBuffer, batch: &Batch, output: Output) {
+    let Batch { revision, values, cursor, after_gap, .. } = batch;
+    match output.format {
+        Format::Text => {
+            for (key, value) in values {
+                lines.text(&match value {
+                    Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
+                    None => format!("{revision}  {key}  deleted"),
+                });
+            }
+            lines.text(&format!("cursor  {cursor}"));
+        }
+        // As in a watch, `-o json` prints one object per line too.
+        Format::Json | Format::Jsonl => {
+            let values = values.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
+            lines.json(&schema::state::Batch::new(*revision, cursor, *after_gap, values));
+        }
+    }
 }

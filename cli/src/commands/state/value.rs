@@ -96,11 +96,14 @@ pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
 
 /// Formats a value for one cell of a table.
 pub(crate) fn shown(bytes: &[u8]) -> String {
-    let text = bytes_line(bytes);
-    match text.char_indices().nth(SHOWN_MAX) {
-        None => text,
-        Some((end, _)) => format!("{}…", &text[..end]),
+    // Escaping shortens nothing, so one character more than fits is enough to know whether the text is cut.
+    let needed = |text: &str| Some(text.char_indices().nth(SHOWN_MAX + 1)?.0);
+    let end = str::from_utf8(bytes).ok().and_then(needed).unwrap_or(bytes.len());
+    let mut text = bytes_line(&bytes[..end]);
+    if let Some((end, _)) = text.char_indices().nth(SHOWN_MAX) {
+        text.replace_range(end.., "…");
     }
+    text
 }
 
 #[cfg(test)]
@@ -134,6 +137,9 @@ mod tests {
     #[test]
     fn long_values_are_cut_in_tables() {
         assert_eq!(shown("é".repeat(61).as_bytes()), format!("{}…", "é".repeat(60)));
+        assert_eq!(shown("é".repeat(200).as_bytes()), format!("{}…", "é".repeat(60)));
+        assert_eq!(shown("é".repeat(60).as_bytes()), "é".repeat(60));
+        assert_eq!(shown(&[&[b'a'; 99][..], b"\xff"].concat()), "<100 bytes that are not text>");
         assert_eq!(shown(b"a\nb"), "a b");
     }
 }

@@ -22,8 +22,7 @@ use crate::cluster::Connection;
 use crate::files::Input;
 use crate::output::long_list::LongList;
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_text, print_json, print_line,
-    with_schema,
+    Code, Exit, Failure, Format, LineBuffer, Outcome, Output, bytes_json, bytes_text, with_schema,
 };
 use args::CodecName;
 use key::bad_key;
@@ -226,10 +225,12 @@ async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> 
     let snapshot = connection.call(store.snapshot(&prefix_of(prefix)?)).await?;
     match output.format {
         Format::Text => {
+            let mut lines = LineBuffer::new();
             for variable in &snapshot.variables {
                 let value = variable.content.as_ref().map_or_else(String::new, content_text);
-                print_line(&format!("{} = {}  version {}", variable.key, value, variable.version));
+                lines.text(&format!("{} = {}  version {}", variable.key, value, variable.version));
             }
+            drop(lines);
             output.note(&format!("at revision {}", snapshot.revision));
         }
         Format::Json => {
@@ -239,7 +240,8 @@ async fn dump(connection: &Connection, prefix: Option<&Key>, output: Output) -> 
             list.finish();
         }
         Format::Jsonl => {
-            snapshot.variables.iter().for_each(|it| print_json(&row_at(it, snapshot.revision)));
+            let mut lines = LineBuffer::new();
+            snapshot.variables.iter().for_each(|it| lines.json(&row_at(it, snapshot.revision)));
         }
     }
     Ok(Exit::Done)

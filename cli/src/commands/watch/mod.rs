@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{CallArgs, Connection};
 use crate::output::{
-    Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, leave_with_reader,
-    print_json, print_line, with_schema,
+    Code, Exit, Failure, Format, LineBuffer, Outcome, Output, bytes_json, bytes_line,
+    leave_with_reader, with_schema,
 };
 use names::Names;
 
@@ -80,15 +80,16 @@ pub(crate) async fn follow(
         false => Names::default(),
     };
     output.note(&format!("watching {what} from revision {}", watch.revision() + 1));
+    let mut lines = LineBuffer::new();
     loop {
-        let change = connection.ok(watch.next().await).await?;
+        let change = connection.ok(lines.wait_for(watch.next()).await).await?;
         if !names.take_in(&change.event) {
             continue;
         }
         let path = path(&change.event, &names);
         if is_wanted(&path) {
             let Change { revision, event } = &change;
-            print(output, *revision, &path, || text(event), || json(event));
+            print(&mut lines, output, *revision, &path, || text(event), || json(event));
         }
     }
 }
@@ -103,18 +104,20 @@ async fn follow_locks(
     leave_with_reader();
     let mut watch = connection.call(connection.client.locks().watch(None, from_revision)).await?;
     output.note(&format!("watching {prefix} from revision {}", watch.revision() + 1));
+    let mut lines = LineBuffer::new();
     loop {
-        let change = connection.ok(watch.next().await).await?;
+        let change = connection.ok(lines.wait_for(watch.next()).await).await?;
         let path = format!("{LOCK}{}", change.name);
         if path.starts_with(prefix) {
             let (text, json) = (|| lock_text(&change), || lock_json(&change));
-            print(output, change.revision, &path, text, json);
+            print(&mut lines, output, change.revision, &path, text, json);
         }
     }
 }
 
 /// Prints one change, as text or as JSON.
 fn print(
+    lines: &mut LineBuffer,
     output: Output,
     revision: u64,
     path: &str,
@@ -122,9 +125,9 @@ fn print(
     json: impl FnOnce() -> Value,
 ) {
     match output.format {
-        Format::Text => print_line(&line(revision, path, &text())),
+        Format::Text => lines.text(&line(revision, path, &text())),
         // A watch prints one JSON object per line, with `--output json` as well as `jsonl`.
-        Format::Json | Format::Jsonl => print_json(&row(revision, path, json())),
+        Format::Json | Format::Jsonl => lines.json(&row(revision, path, json())),
     }
 }
 

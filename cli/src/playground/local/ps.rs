@@ -24,7 +24,7 @@ pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
         [node.name(), node.endpoint.clone(), or_dash(node.pid()), state, network]
     });
     let nodes = Table::new(&["NODE", "ENDPOINT", "PID", "STATE", "NETWORK"], nodes);
-    let rows = cluster.nodes.iter().map(|node| row(node, rules.as_ref(), &all)).collect();
+    let rows = Vec::from_iter(cluster.nodes.iter().map(|node| row(node, rules.as_ref(), &all)));
     let masters = LocalMaster::load_all(places)?;
     // Scripts expect each line of jsonl to be a node.
     if masters.is_empty() || output.format == Format::Jsonl {
