@@ -63,7 +63,7 @@ pub(crate) fn show_line(name: &str) -> String {
     format!("holdfast lock show {}", operand(name))
 }
 
-/// Releases a lock by ending its holders' leases, so that the holders notice the release. A lease that is also used for
+/// Releases a lock, and ends its holders' leases, so that the holders notice the release. A lease that is also used for
 /// something else is not ended.
 async fn release(
     connection: &Connection,
@@ -80,18 +80,21 @@ async fn release(
         .flat_map(|other| other.holders.iter().map(|it| it.lease).chain(other.waiting.clone()))
         .chain(of_masters.iter().filter_map(|master| master.lease))
         .collect();
-    let mut released = 0;
+    let mut released = 0_u32;
     for LockHolder { grant, lease, .. } in &lock.holders {
         if fence.is_some_and(|fence| fence != grant.token) {
             continue;
         }
-        let is_done = match needed.contains(lease) {
-            true => connection.client.locks().release(name, grant.token).await,
-            false => masters.close_lease(*lease).await.map(|_| true),
-        };
-        match is_done {
-            Err(error) if error.known_reason() == Some(Reason::LeaseLost) => {}
-            is_done => released += u32::from(connection.ok(is_done).await?),
+        // The token goes first: since the list was read, the lease may have freed this grant and taken another.
+        if !connection.call(connection.client.locks().release(name, grant.token)).await? {
+            continue;
+        }
+        released += 1;
+        if !needed.contains(lease) {
+            match masters.close_lease(*lease).await {
+                Err(error) if error.known_reason() == Some(Reason::LeaseLost) => {}
+                closed => connection.ok(closed).await.map(drop)?,
+            }
         }
     }
     if released == 0 {
