@@ -91,6 +91,10 @@ impl Sessions {
         }
     }
 
+    pub(crate) fn has_current(&self) -> bool {
+        locked(&self.current).is_some()
+    }
+
     /// Takes the current session, so that the caller can close it.
     pub(crate) fn take(&self) -> Option<Arc<Session>> {
         locked(&self.current).take()

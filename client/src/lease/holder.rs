@@ -306,8 +306,9 @@ impl LeaseHolder {
     /// The same errors as [`LeaseHolder::acquire`].
     pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
         let request = &LockRequest::new(name, slots);
-        let ask =
-            |within| async move { self.ask(request, false, within).await.map(Asked::granted) };
+        let ask = |within| async move {
+            self.ask(&self.held.client, request, false, within).await.map(Asked::granted)
+        };
         let token_in = |grant: &Option<Grant>| grant.map(|grant| grant.token);
         let (ledger, timeout) = (Some(&*self.held.ledger), self.held.client.call_timeout());
         let undo = Undo::new(&self.held, request);
@@ -330,15 +331,15 @@ impl LeaseHolder {
         Ok(granted)
     }
 
-    /// See [`LockRequest::acquire`]. Fails after `within` at the latest.
+    /// Sends [`LockRequest::acquire`] in the session of `client`. Fails after `within` at the latest.
     pub(super) async fn ask(
         &self,
+        client: &Client,
         request: &LockRequest,
         waits: bool,
         within: Duration,
     ) -> Result<Asked<Grant>, Error> {
-        let client = self.held.client();
-        let client = client.with_timeout(client.call_timeout().min(within));
+        let client = client.with_timeout(self.held.client().call_timeout().min(within));
         self.held.guard(request.acquire(&client, self.held.lease.id, waits)).await
     }
 

@@ -224,7 +224,11 @@ impl NamedLock {
         let lease = LockLease::new(lease);
         let request = LockRequest { first_lease: first_lease.unwrap_or(0), ..self.request.clone() };
         let waits = (&mut *give_up).now_or_never().is_none();
-        let grant = match lease.holder().ask(&request, waits, left()).await {
+        // The request follows the program's earlier writes in their session. Without one, the lease's session will do,
+        // which spares a program that only takes a lock the two writes that open and close another.
+        let held = &lease.holder().held;
+        let client = if held.client.has_session() { &held.client } else { &held.renewer };
+        let grant = match lease.holder().ask(client, &request, waits, left()).await {
             Ok(Asked::NotYet { revision }) if waits => {
                 first_lease.get_or_insert(lease.holder().lease().id);
                 tokio::select! {

@@ -129,13 +129,15 @@ async fn waiter_is_sent_only_its_own_grant() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A lease does not open and close a session of its own, which would take two more writes.
+/// A lease does not open and close a session of its own, which would take two more writes. Nor does a client open a
+/// second session between its first lease and that lease's grant.
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_and_unlock_are_three_writes() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let (lock, mut tokens) = (lasting_lock(&cluster.client(), "alone"), Vec::new());
     for _ in 0..5 {
         let held = lock.hold().await?;
+        ensure!(held.grant().token == held.lease().lease().id + 1, "{held:?}");
         tokens.push(held.grant().token);
         held.release().await?;
     }
