@@ -18,10 +18,13 @@
 //! A value is one version byte followed by bincode (standard configuration: little-endian, varints). A reader refuses
 //! an unknown version, input that exceeds the reader's size limit, and trailing bytes.
 
+use std::iter::repeat_n;
+
+use bincode::enc::write::SizeWriter;
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits;
 use crate::base::thousands::grouped;
+use crate::base::{Bytes, limits};
 
 /// Why bytes cannot be decoded, or a value cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,14 +65,35 @@ pub(crate) fn encode(
     value: &impl Serialize,
     bytes_max: usize,
 ) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = Vec::with_capacity(64);
-    bytes.push(version);
-    bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
+    let mut bytes = vec![version; encoded_len(value, bytes_max)?];
+    fill(&mut bytes[1..], value).map(|()| bytes)
+}
+
+/// Like [`encode`], for a row. Converting a vector would copy the value once more.
+pub(crate) fn encode_shared(
+    version: u8,
+    value: &impl Serialize,
+    bytes_max: usize,
+) -> Result<Bytes, CodecError> {
+    let mut bytes: Bytes = repeat_n(version, encoded_len(value, bytes_max)?).collect();
+    let unshared = Bytes::get_mut(&mut bytes).expect("it has no clone yet");
+    fill(&mut unshared[1..], value).map(|()| bytes)
+}
+
+/// Measures a value with its version. That is quicker than growing a buffer, which may move a megabyte.
+fn encoded_len(value: &impl Serialize, bytes_max: usize) -> Result<usize, CodecError> {
+    let mut size = SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
         .map_err(|error| CodecError::Malformed(error.to_string()))?;
-    match bytes.len() {
+    match 1 + size.bytes_written {
         actual if actual > bytes_max => Err(CodecError::TooLong { actual, allowed: bytes_max }),
-        _ => Ok(bytes),
+        actual => Ok(actual),
     }
+}
+
+fn fill(body: &mut [u8], value: &impl Serialize) -> Result<(), CodecError> {
+    let written = bincode::serde::encode_into_slice(value, body, bincode::config::standard());
+    written.map(drop).map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 /// Decodes the output of [`encode`], given the same version and limit. The value may borrow from the bytes.
@@ -429,6 +453,7 @@ mod tests {
         let bytes = encode(3, &value, 100).expect("it is short");
         assert_eq!(bytes, [3, 251, 44, 1, 1, 2, b'a', b'b', 0]);
         assert_eq!(decode(3, &bytes, 100), Ok(value));
+        assert_eq!(encode_shared(3, &value, 100), Ok(bytes.into()));
     }
 
     #[test]

@@ -87,9 +87,8 @@ impl Header {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        encoding::encode(VERSION, self, ROW_BYTES_MAX)
+        encoding::encode_shared(VERSION, self, ROW_BYTES_MAX)
             .expect("a header is plain numbers and a membership whose size was checked")
-            .into()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<Header, Fault> {

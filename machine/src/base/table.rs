@@ -197,9 +197,9 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         value: &V::At<'_>,
     ) -> Result<(), Fault> {
         let key = self.bytes(&key);
-        let value = encoding::encode(V::VERSION, value, V::BYTES_MAX)
+        let value = encoding::encode_shared(V::VERSION, value, V::BYTES_MAX)
             .map_err(|source| Fault::UnstorableRow { key: spell_key(&key), source })?;
-        txn.put(key.into(), value.into());
+        txn.put(key.into(), value);
         Ok(())
     }
 

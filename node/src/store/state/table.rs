@@ -53,8 +53,8 @@ pub(super) struct Table {
     pages: u64,
     /// All pages below this number have a key in the database; see [`Table::stage`].
     prepared: u64,
-    /// The changes that are in no page yet.
-    unstaged: Vec<u8>,
+    /// The bytes of the next pages. Each is freed as it is staged, so a checkpoint needs its memory only once.
+    unstaged: Vec<Vec<u8>>,
     last_key: Vec<u8>,
 }
 
@@ -107,19 +107,32 @@ impl Table {
         let shared = key.iter().zip(&self.last_key).take_while(|(new, old)| new == old).count();
         let rest = &key[shared..];
         for number in [shared, rest.len(), value.map_or(0, |value| value.len() + 1)] {
-            put_number(&mut self.unstaged, number);
+            put_number(|byte| self.append(&[byte]), number);
         }
-        self.unstaged.extend_from_slice(rest);
-        self.unstaged.extend_from_slice(value.unwrap_or_default());
+        self.append(rest);
+        self.append(value.unwrap_or_default());
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(rest);
     }
 
+    fn append(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            match self.unstaged.last_mut().filter(|page| page.len() < PAGE_BYTES) {
+                Some(page) => {
+                    let (fitting, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES - page.len()));
+                    page.extend_from_slice(fitting);
+                    bytes = rest;
+                }
+                None => self.unstaged.push(Vec::with_capacity(PAGE_BYTES)),
+            }
+        }
+    }
+
     /// Moves the added changes into pages. The caller must write `changes` to `db`.
     pub(super) fn stage(&mut self, db: &Db, changes: &mut Changes) -> io::Result<()> {
-        for bytes in std::mem::take(&mut self.unstaged).chunks(PAGE_BYTES) {
+        for bytes in std::mem::take(&mut self.unstaged) {
             let key = page_key(self.pages);
-            changes.put(key.to_vec(), &[&checksum(&key, bytes), bytes].concat());
+            changes.put(key.to_vec(), &[&checksum(&key, &bytes), bytes.as_slice()].concat());
             self.pages += 1;
         }
         // sled writes a B-tree node anew when it splits, which would write each page three times. So the keys go in
@@ -244,12 +257,12 @@ fn checksum(key: &[u8], bytes: &[u8]) -> [u8; 4] {
     crc.finalize().to_be_bytes()
 }
 
-fn put_number(stream: &mut Vec<u8>, mut number: usize) {
+fn put_number(mut put: impl FnMut(u8), mut number: usize) {
     while number >= 0x80 {
-        stream.push(number.to_le_bytes()[0] | 0x80);
+        put(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
     }
-    stream.push(number.to_le_bytes()[0]);
+    put(number.to_le_bytes()[0]);
 }
 
 /// Takes a number of up to four bytes, which is enough for the longest value.
@@ -311,7 +324,7 @@ mod tests {
             }
         }
         let mut longest = Vec::new();
-        put_number(&mut longest, VALUE_BYTES_MAX + 1);
+        put_number(|byte| longest.push(byte), VALUE_BYTES_MAX + 1);
         assert_eq!(take_number(&mut longest.as_slice()), Some(VALUE_BYTES_MAX + 1));
     }
 

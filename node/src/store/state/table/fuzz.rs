@@ -6,7 +6,7 @@ use super::*;
 pub fn write_changes(changes: &[holdfast_machine::Change]) -> Vec<u8> {
     let mut table = Table::default();
     changes.iter().for_each(|change| table.add(&change.key, change.value.as_deref()));
-    table.unstaged
+    table.unstaged.concat()
 }
 
 /// Gives each page its checksum, and reads the rows.
