@@ -6,8 +6,8 @@
 //! (jemalloc(3), `dirty_decay_ms`, `background_thread`).
 //!
 //! The background thread wakes ten times a second, and in between an upload frees tens of MiB. So buffers of 256 KiB or
-//! more are returned to the system at once. Small writes never need buffers that large. This size is jemalloc's
-//! `oversize_threshold`. It is set in .cargo/config.toml, because jemalloc reads it before the program runs.
+//! more come from one arena, where every thread can reuse them. Small writes never need buffers that large. This size is
+//! jemalloc's `oversize_threshold`. It is set in .cargo/config.toml, because jemalloc reads it before the program runs.
 
 use tikv_jemalloc_ctl::{Access as _, AsName as _, Result, background_thread};
 
