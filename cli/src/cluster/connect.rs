@@ -125,6 +125,12 @@ pub(crate) async fn close(client: &Client) {
     let _lapses = tokio::time::timeout(CLOSE_WITHIN, client.close()).await;
 }
 
+/// Fails if no node has answered a probe because the nodes refuse this caller.
+pub(crate) fn check_access(probe: &Probe, assessment: &status::Assessment) -> Outcome<()> {
+    let refusal = probe.refusal().filter(|_| assessment.verdict == status::Verdict::Unreachable);
+    refusal.map_or(Ok(()), |refusal| Err(failure(refusal)))
+}
+
 /// Converts a client library error to a user-facing error.
 pub(crate) fn failure(error: &Error) -> Failure {
     match error {

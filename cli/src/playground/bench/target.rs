@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::args::{BenchArgs, Workload};
 use crate::cluster::local::{LocalCluster, LocalName, Places};
-use crate::cluster::{Probe, endpoints, status};
+use crate::cluster::{Probe, connect, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::up::{UpArgs, up};
 
@@ -69,7 +69,9 @@ impl Target {
             .help("holdfast bench failover --local, or start one first: holdfast up"));
         }
         let endpoints = endpoints::resolve(&args.cluster)?;
-        let assessment = status::look(&Probe::new(&endpoints)).await;
+        let probe = Probe::new(&endpoints);
+        let assessment = status::look(&probe).await;
+        connect::check_access(&probe, &assessment)?;
         if let Some(failure) = assessment.failure() {
             return Err(failure);
         }
