@@ -152,8 +152,7 @@ def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any,
         return await made if inspect.isawaitable(made) else made
 
     async def call(*arguments: object) -> bytes:
-        running: Future[bytes] = asyncio.run_coroutine_threadsafe(run(arguments), loop)
-        return await wait(running)
+        return await wait(waking.run(loop, partial(run, arguments)))
 
     return call
 

@@ -6,6 +6,7 @@ The modules, from the caller to the wire:
 - ``paging``: reads a list one page ahead.
 - ``pending``, ``session``: numbered writes.
 - ``attempts``: tries one call on any node until its deadline. ``hedge`` times parallel attempts.
+  ``plans`` encodes and sends one.
 - ``answer``, ``details``: interpret a node's status.
 - ``pool``, ``endpoint``: choose the node and track its cluster. ``cluster_id`` checks that all
   endpoints belong to one cluster. ``told`` records the ids that it has returned.

@@ -60,8 +60,10 @@ def wrong(name: str, value: object, wanted: str) -> TypeError:
 def check(name: str, value: object, annotation: str) -> None:
     """Raises TypeError unless the value fits the annotation. Unknown annotations always pass."""
     kinds = annotation.split(" | ")
-    if all(kind in _WANTED and not _WANTED[kind][1](value) for kind in kinds):
-        raise wrong(name, value, " or ".join(_WANTED[kind][0] for kind in kinds))
+    for kind in kinds:
+        if kind not in _WANTED or _WANTED[kind][1](value):
+            return
+    raise wrong(name, value, " or ".join(_WANTED[kind][0] for kind in kinds))
 
 
 def seconds(name: str, value: float) -> float:

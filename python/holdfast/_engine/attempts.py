@@ -27,8 +27,7 @@ from __future__ import annotations
 import enum
 import logging
 import math
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -51,11 +50,11 @@ from holdfast.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Coroutine, Iterable
     from concurrent.futures import Future
 
+    from holdfast._engine.plans import Plan
     from holdfast._engine.pool import Pool
-    from holdfast._wire.common_pb2 import ResponseHeader
 
 log = logging.getLogger("holdfast")
 
@@ -75,7 +74,6 @@ _CLOSING_MAX = 0.1
 _STRAY = "answered, but another copy of the write may still be on its way"
 
 R = TypeVar("R")
-T = TypeVar("T")
 
 
 class Run(enum.Enum):
@@ -91,32 +89,13 @@ class Run(enum.Enum):
     all new attempts are marked as resent and *definitely not applied* is never reported."""
 
 
-@dataclass
-class Plan(Generic[R]):
-    """How a call is sent."""
-
-    name: str
-    """For messages: ``State.GetState``."""
-    kind: Kind
-    cluster: str | None
-    """The only cluster that may serve the call. None: the client's current one. Empty: any."""
-    send: Callable[[Link, bool, float], Future[Any]]
-    """Sends an attempt, given the connection, the resent mark and the time-out in seconds."""
-    read: Callable[[Any], R]
-    """Extracts the response from the result of ``send``."""
-    header: Callable[[R], ResponseHeader]
-    """The header of a response."""
-    size: int | None = None
-    """Size of the request in bytes; None if the response is streamed."""
-
-
-async def run(
+def run(
     pool: Pool,
     plan: Plan[R],
     deadline: Deadline,
     nth: Run = Run.ONLY,
     reach_by: Deadline | None = None,
-) -> R:
+) -> Coroutine[Any, Any, R]:
     """Sends attempts until the call is answered or the deadline passes.
 
     Gives up after ``reach_by`` if every endpoint has failed by then and no node has answered.
@@ -124,7 +103,7 @@ async def run(
     Raises:
         HoldfastError: the call failed; the subclass gives the outcome.
     """
-    return await _Attempts(pool, plan, deadline, nth, reach_by).run()
+    return _Attempts(pool, plan, deadline, nth, reach_by).run()
 
 
 async def run_at(pool: Pool, plan: Plan[R], endpoint: Endpoint, deadline: Deadline) -> R:
@@ -188,6 +167,8 @@ class _Attempts(Generic[R]):
             for address, message in faults.items():
                 self._progress.note(address, None, message)
             raise self._progress.give_up()
+        # Most calls are answered before anything can be due. They need not work out when that is.
+        quiet: float | None = min(self._hedge.quiet_seconds, TICK)
         try:
             while True:
                 response = self._progress.verdict()
@@ -198,7 +179,9 @@ class _Attempts(Generic[R]):
                     self._progress.raise_if_denied()
                 if pause is not None and self._reach_remaining() <= 0:
                     raise self._progress.give_up()
-                flight = await self._landed.get(self._time_to_wait(pause))
+                seconds = self._time_to_wait(pause) if quiet is None or pause else quiet
+                quiet = None
+                flight = await self._landed.get(seconds)
                 if flight is not None:
                     del self._flights[flight.endpoint.address]
                     self._hedge.note_landed(flight.endpoint, self._term_of(flight))
@@ -293,7 +276,7 @@ class _Attempts(Generic[R]):
         if link is not None:
             self._send(flight, link)
         else:
-            self._then(flight, task.start(endpoint.connect()), self._send)
+            self._await(flight, task.start(endpoint.connect()))
 
     def _send(self, flight: _Flight[R], link: Link) -> None:
         seconds = self._carried_out_by.remaining()
@@ -302,13 +285,14 @@ class _Attempts(Generic[R]):
             return
         flight.link, flight.was_resent = link, self._progress.sent > 0
         self._progress.sent += 1
+        cluster = self._pool.cluster if self._plan.cluster is None else self._plan.cluster
         try:
-            sending = self._plan.send(link, flight.was_resent, seconds)
+            sending = self._plan.send(link, cluster, seconds, is_resent=flight.was_resent)
             self._hedge.note_queued(flight.endpoint, link.connection.outgoing)
         except Exception as error:
             self._fail(flight, error)
         else:
-            self._then(flight, sending, self._receive)
+            self._await(flight, sending)
 
     def _receive(self, flight: _Flight[R], result: object) -> None:
         try:
@@ -318,22 +302,22 @@ class _Attempts(Generic[R]):
         else:
             self._landed.put(flight)
 
-    def _then(
-        self, flight: _Flight[R], future: Future[T], step: Callable[[_Flight[R], T], None]
-    ) -> None:
-        """Takes the next step with the result of a future."""
-
-        def go_on(done: Future[T]) -> None:
-            if done.cancelled():
-                return
-            error = done.exception()
-            if error is None:
-                step(flight, done.result())
-            else:
-                self._fail(flight, error)
-
+    def _await(self, flight: _Flight[R], future: Future[Any]) -> None:
         flight.awaited = future
-        future.add_done_callback(go_on)
+        future.add_done_callback(self._go_on)
+
+    def _go_on(self, done: Future[Any]) -> None:
+        """Takes the next step of the attempt that has waited for this future."""
+        if done.cancelled():
+            return
+        flight = next(one for one in self._flights.values() if one.awaited is done)
+        error = done.exception()
+        if error is not None:
+            self._fail(flight, error)
+        elif flight.link is None:
+            self._send(flight, done.result())
+        else:
+            self._receive(flight, done.result())
 
     def _fail(self, flight: _Flight[R], error: BaseException) -> None:
         if isinstance(error, ConnectError):
@@ -449,11 +433,11 @@ class _Progress(Generic[R]):
         Raises:
             HoldfastError: the call has certainly failed.
         """
-        # An attempt can have no effect once its session or its whole cluster is gone.
-        is_forgotten = self._refused is not None and self._refused[0].reach == Reach.FORGOTTEN
-        is_over = is_forgotten or self._is_for_other_cluster
-        if self._answered is not None and (self._undecided == 1 or is_over):
-            return self._answered
+        if self._answered is not None:
+            # An attempt can have no effect once its session or its whole cluster is gone.
+            is_forgotten = self._refused is not None and self._refused[0].reach == Reach.FORGOTTEN
+            if self._undecided == 1 or is_forgotten or self._is_for_other_cluster:
+                return self._answered
         self._raise_if_other_cluster()
         self._raise_if_refused()
         return None

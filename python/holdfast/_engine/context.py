@@ -42,15 +42,15 @@ class Context:
         return self.engine.deadline if self.seconds is None else self.seconds
 
     def at_most(self, seconds: float) -> Context:
-        """Returns a copy whose time-out is at most ``seconds``."""
-        return replace(self, seconds=max(0.0, min(self.call_seconds, seconds)))
+        """Returns a context whose time-out is at most ``seconds``."""
+        return replace(self, seconds=max(0.0, seconds)) if seconds < self.call_seconds else self
 
     def of(self, cluster: str | None) -> Context:
-        """Returns a copy bound to this cluster. Empty or None (not known yet) changes nothing."""
-        return replace(self, cluster=cluster or self.cluster)
+        """Returns a context for this cluster. Empty or None (not known yet) changes nothing."""
+        return replace(self, cluster=cluster) if cluster and cluster != self.cluster else self
 
     def here(self) -> Context:
-        """Returns a copy bound to the engine's current cluster, unless already bound."""
+        """Returns a context bound to the engine's current cluster, unless already bound."""
         return self.of(self.cluster or self.engine.runtime.pool.cluster)
 
     def deadline(self) -> Deadline:

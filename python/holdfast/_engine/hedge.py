@@ -101,6 +101,8 @@ class Hedge:
         self._is_small = size is not None and size <= _SMALL_BYTES_MAX
         self._is_allowed = is_allowed
         self._wait = min(ATTEMPT_SECONDS, deadline.remaining() / 4)
+        self.quiet_seconds = min(self._wait, _EARLY_MIN)
+        """How long after the call's start no attempt is due, and its deadline has not passed."""
         self._since = clock.monotonic()
         # The endpoint and start time of each attempt, oldest first.
         self._in_flight: dict[Endpoint, float] = {}

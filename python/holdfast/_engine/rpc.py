@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from hpack import HeaderTuple, NeverIndexedHeaderTuple
 
 from holdfast._engine import task
+from holdfast._engine.promise import Promise
 
 if TYPE_CHECKING:
     from holdfast._engine.http2 import Connection, Fault, Stream
@@ -201,7 +202,7 @@ class _Unary:
     """A call with one response."""
 
     def __init__(self) -> None:
-        self.response: Future[bytes] = Future()
+        self.response: Future[bytes] = Promise()
         self._incoming = Incoming()
         self._message: bytes | None = None
 

@@ -6,15 +6,16 @@ A forked child creates its own at the first call, and never touches its parent's
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
+from holdfast._call import Res
 from holdfast._engine import attempts, clock, grants, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
-from holdfast._engine.attempts import Plan, Run
+from holdfast._engine.attempts import Run
 from holdfast._engine.ending import Ends
 from holdfast._engine.endpoint import ConnectError
-from holdfast._engine.hedge import Kind
 from holdfast._engine.pending import Pending
+from holdfast._engine.plans import Plan, Unary, Write, header_of
 from holdfast._engine.pool import Pool
 from holdfast._engine.session import Sessions, before_sending
 from holdfast._engine.stray import STRAY_OR_BLANK
@@ -40,15 +41,13 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._call import Call, ExchangeCall, Req, Res, StreamCall
+    from holdfast._call import Call, ExchangeCall, Req, StreamCall
     from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Link
     from holdfast._engine.session import Seq
     from holdfast._wire.common_pb2 import ResponseHeader
 
 R = TypeVar("R")
-Encode = Callable[[bool], bytes]
-"""Encodes an attempt, marked as resent or not."""
 _RENEWALS = frozenset({calls.KEEP_ALIVE.path, calls.KEEP_CREATING.path})
 _IN_ANY_NAMESPACE = frozenset({calls.IMPORT.path, calls.REMOVE_NAMESPACE.path})
 """The calls that take a stray namespace even if it does not exist."""
@@ -119,17 +118,14 @@ class Runtime:
     ) -> Res:
         """Makes a call that is safe to repeat."""
         await self.check_namespace(_namespace_of(call.path, request), deadline, reach_by)
-        encoded = request.SerializeToString()
-        only_cluster = self.pool.cluster_of(request, cluster)
-        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), only_cluster)
+        plan = Unary(call, request, self.pool.cluster_of(request, cluster))
         return self.learn(await self._run(plan, deadline, reach_by))
 
     async def ask(
         self, address: str, call: Call[Req, Res], request: Req, deadline: Deadline
     ) -> Res:
         """Asks one node, once, whichever cluster it belongs to."""
-        encoded = request.SerializeToString()
-        plan = self._plan(call, Kind.READ, lambda _: encoded, len(encoded), "")
+        plan = Unary(call, request, "")
         return await attempts.run_at(self.pool, plan, self.pool.at(address), deadline)
 
     async def write(
@@ -183,12 +179,7 @@ class Runtime:
         self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline
     ) -> Res:
         """Sends attempts of a write under its number."""
-
-        def encode(is_resent: bool) -> bytes:
-            seq.stamp(request, is_resent=is_resent)
-            return request.SerializeToString()
-
-        plan = self._plan(call, Kind.WRITE, encode, request.ByteSize(), seq.session.cluster)
+        plan = Write(call, request, seq)
         try:
             return self.learn(await attempts.run(self.pool, plan, deadline, nth))
         except StaleFence as error:
@@ -220,29 +211,11 @@ class Runtime:
     ) -> Stream[Res]:
         """Opens a stream of responses at any node."""
         await self.check_namespace(_namespace_of(call.path, request), deadline)
-        encoded = request.SerializeToString()
-
-        async def open_at(link: Link) -> Stream[Res]:
-            # Without a time-out: the deadline is for the first response.
-            stream = Stream(call, link, encoded, self, cluster)
-            await stream.begin()
-            opened.append(stream)
-            return stream
-
-        opened: list[Stream[Res]] = []
-
-        plan: Plan[Stream[Res]] = Plan(
-            f"{call.service}.{call.name}",
-            Kind.READ,
-            cluster,
-            lambda link, _resent, _seconds: task.start(open_at(link)),
-            lambda stream: stream,
-            lambda stream: header_of(stream.first),
-        )
+        plan = _Opening(self, call, request, cluster)
         try:
             return await self._run(plan, deadline)
         except Refused:
-            for stream in opened:
+            for stream in plan.opened:
                 stream.cancel()
             raise
 
@@ -302,31 +275,38 @@ class Runtime:
 
     def _check(self, cluster: str | None) -> None:
         """Raises OtherCluster if a call bound to this cluster can never be carried out."""
-        if self.is_other_cluster(cluster):
+        if self.pool.is_other_cluster(cluster):
             raise other_cluster(cluster or "", self.pool.cluster)
 
-    def _plan(
-        self, call: Call[Req, Res], kind: Kind, encode: Encode, size: int, cluster: str | None
-    ) -> Plan[Res]:
-        def send(link: Link, is_resent: bool, seconds: float) -> Future[bytes]:
-            request = encode(is_resent)
-            named = self.pool.cluster if cluster is None else cluster
-            answered = None
-            if not call.by_itself:
-                answered = link.pipeline.call(call.path, seconds, request, named)
-            if answered is None:
-                headers = link.headers.block(call.path, seconds, named)
-                answered = rpc.unary(link.connection, headers, request)
-            return answered
 
-        name = f"{call.service}.{call.name}"
-        return Plan(name, kind, cluster, send, call.response.FromString, header_of, size)
+class _Opening(Plan[Stream[Res]]):
+    """Opens a stream of responses. The deadline is for the first one, so it has no time-out."""
 
+    call: StreamCall[Any, Res]
 
-def header_of(response: Message) -> ResponseHeader:
-    """The header that every response has."""
-    header: ResponseHeader = response.header  # type: ignore[attr-defined]
-    return header
+    def __init__(
+        self, runtime: Runtime, call: StreamCall[Req, Res], request: Req, cluster: str | None
+    ) -> None:
+        self.call = call
+        self.cluster = cluster
+        self.opened: list[Stream[Res]] = []
+        self._runtime = runtime
+        self._encoded = request.SerializeToString()
+
+    def send(self, link: Link, *_: object, **__: object) -> Future[Stream[Res]]:
+        return task.start(self._open_at(link))
+
+    def read(self, result: Stream[Res]) -> Stream[Res]:
+        return result
+
+    def header(self, response: Stream[Res]) -> ResponseHeader:
+        return header_of(response.first)
+
+    async def _open_at(self, link: Link) -> Stream[Res]:
+        stream = Stream(self.call, link, self._encoded, self._runtime, self.cluster)
+        await stream.begin()
+        self.opened.append(stream)
+        return stream
 
 
 def _namespace_of(path: str, request: Message) -> str:

@@ -76,7 +76,7 @@ def with_callbacks(operation: Callable[[_Call], Coroutine[Any, Any, T]]) -> T:
     asked: queue.SimpleQueue[Callable[[], None] | None] = green.simple_queue()
 
     async def call(function: Callable[..., bytes], *given: object) -> bytes:
-        made: Future[bytes] = Future()
+        made: Future[bytes] = Promise()
 
         def make() -> None:
             try:

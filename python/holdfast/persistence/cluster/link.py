@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NoReturn
 from holdfast._call import Req, Res
 from holdfast._engine import clock
 from holdfast._engine.engine import Engine
-from holdfast._engine.runtime import header_of
+from holdfast._engine.plans import header_of
 from holdfast._engine.waiting import result_of
 from holdfast.errors import (
     HoldfastError,

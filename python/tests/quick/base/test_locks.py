@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 
 from holdfast import BadRequest, Compacted, LeaseLost, LockTaken, Refused, StaleFence, aio
-from holdfast._engine.runtime import Runtime
+from holdfast._engine.plans import Unary
 from holdfast.changesources import LockFence
 from holdfast.lease import Loss
 from holdfast.locks import UNLIMITED, Request, Requester
@@ -251,8 +251,8 @@ def test_default_label_always_fits(monkeypatch, program, label):
 def test_lock_takes_three_writes_and_a_waiter_sees_only_its_grant(client, monkeypatch):
     client.locks.hold("job").release()
     names, seen = [], []
-    plan, take = Runtime._plan, Watch.take
-    monkeypatch.setattr(Runtime, "_plan", lambda *all_: names.append(all_[1].name) or plan(*all_))
+    plan, take = Unary.__init__, Watch.take
+    monkeypatch.setattr(Unary, "__init__", lambda *all_: names.append(all_[1].name) or plan(*all_))
     monkeypatch.setattr(Watch, "take", lambda watch: seen.append(take(watch)) or seen[-1])
     client.locks.hold("job", ttl=NEVER).release()
     assert names == ["OpenLockLease", "Acquire", "CloseLease"]

@@ -56,6 +56,32 @@ def test_cancelling_reaches_the_future_and_spares_the_rest_of_its_batch():
     asyncio.run(main())
 
 
+def test_work_of_one_round_wakes_the_event_loop_once_and_can_be_cancelled():
+    async def main():
+        event_loop, futures, began = asyncio.get_running_loop(), [], asyncio.Queue()
+
+        async def hang():
+            began.put_nowait(asyncio.current_task())
+            await asyncio.Future()
+
+        def run(work):
+            return lambda: futures.append(waking.run(event_loop, work))
+
+        wake = mock.Mock(wraps=event_loop.call_soon_threadsafe)
+        with mock.patch.object(event_loop, "call_soon_threadsafe", wake):
+            land(run(lambda: asyncio.sleep(0, 1)), run(hang), run(hang), run(hang))
+        assert wake.call_count == 1
+        futures[1].cancel()
+        assert await asyncio.wait_for(waking.wrap(futures[0]), HANG) == 1
+        by_future, by_task = began.get_nowait(), began.get_nowait()
+        futures[2].cancel()
+        by_task.cancel()
+        await asyncio.wait([by_future, waking.wrap(futures[3])], timeout=HANG)
+        assert (by_future.cancelled(), futures[3].cancelled(), began.empty()) == (True,) * 3
+
+    asyncio.run(main())
+
+
 def test_closed_event_loop_is_ignored(caplog):
     async def wrap():
         waking.wrap(promise)
