@@ -71,6 +71,7 @@ _TTL_MIN = 0.5
 """Shortest ttl that the cluster grants, in seconds. A request for a shorter one gets this long to
 be refused."""
 T = TypeVar("T")
+Self = TypeVar("Self", bound="LeaseHolder")
 
 
 @arguments.explained
@@ -161,7 +162,7 @@ class LeaseHolder(Holding[int]):
 
     @classmethod
     async def open_with(
-        cls,
+        cls: type[Self],
         context: Context,
         ask: Callable[[Context], Coroutine[Any, Any, Lease]],
         ttl: float,
@@ -169,7 +170,7 @@ class LeaseHolder(Holding[int]):
         *,
         ends_with_client: bool = False,
         within: float = math.inf,
-    ) -> LeaseHolder:
+    ) -> Self:
         """As :meth:`open`, for the lease that ``ask`` opens, in at most ``within`` seconds."""
         own = replace(context, engine=context.engine.for_leases)
         deadline = context.at_most(within).deadline()
@@ -179,7 +180,7 @@ class LeaseHolder(Holding[int]):
                 holder = await cls._try_to_open(context, own, deadline, ask, ttl, grace)
                 if holder is not None:
                     if ends_with_client:
-                        holder._forget = context.engine.at_close(holder._end, context.namespace)
+                        holder.end_with_client()
                     return holder
                 error: HoldfastError = OutcomeUnknown("a lease was granted too late to be useful")
             except Refused as refused:
@@ -196,14 +197,14 @@ class LeaseHolder(Holding[int]):
 
     @classmethod
     async def _try_to_open(
-        cls,
+        cls: type[Self],
         context: Context,
         own: Context,
         deadline: Deadline,
         ask: Callable[[Context], Coroutine[Any, Any, Lease]],
         ttl: float,
         grace: float,
-    ) -> LeaseHolder | None:
+    ) -> Self | None:
         # Get the session first, so that opening it does not use up the ttl.
         session = await own.engine.runtime.sessions.current(deadline)
         context, own = context.of(session.cluster), own.of(session.cluster)
@@ -315,6 +316,11 @@ class LeaseHolder(Holding[int]):
         """Waits for the cluster to free a closed lease. Returns and raises as :meth:`close`."""
         return await wait(task.follow(self._start_freeing()))
 
+    def end_with_client(self) -> None:
+        """Lets closing the client and the exit end the lease, after all that they end so far."""
+        self._forget()
+        self._forget = self._context.engine.at_close(self._end, self._context.namespace)
+
     def note_released(self) -> None:
         """Records that a program has released :attr:`fence`. The lease is left to expire."""
         self._is_released = True
@@ -378,11 +384,8 @@ class LeaseHolder(Holding[int]):
         return self._freeing
 
     async def _free(self) -> int:
-        request = masters_pb2.CloseLeaseRequest(
-            namespace=self.renewer.namespace, lease_id=self.lease.id, fence=self._wire_fence()
-        )
         try:
-            closed = await self.renewer.at_most(self.lease.ttl).write(calls.CLOSE_LEASE, request)
+            closed = await self._close(self.renewer.at_most(self.lease.ttl))
         except LeaseLost as error:
             message = f"{self.subject} is lost: the cluster ended it before its holder did"
             log.warning("%s", message)
@@ -397,6 +400,12 @@ class LeaseHolder(Holding[int]):
             log.warning("%s", self.ending())
             raise self._lost(Applied.NO)
         return closed.freed
+
+    async def _close(self, context: Context) -> masters_pb2.CloseLeaseResponse:
+        request = masters_pb2.CloseLeaseRequest(
+            namespace=context.namespace, lease_id=self.lease.id, fence=self._wire_fence()
+        )
+        return await context.write(calls.CLOSE_LEASE, request)
 
     def _wire_fence(self) -> common_pb2.Fence | None:
         fence = self.fence

@@ -1,7 +1,7 @@
 """Locks: names that one program, or a few, may hold at a time.
 
-Each request for a lock has its own lease. When the lease ends, so does the grant or the place in
-the queue. The holder learns of a loss in time; see ``holdfast.lease``.
+A lease serves one request for a lock at a time. When the lease ends, so does the grant or the place
+in the queue. The holder learns of a loss in time; see ``holdfast.lease``.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from holdfast._engine import arguments, paging, task
+from holdfast._engine import arguments, boottime, paging, task
 from holdfast._engine.session import before_sending
 from holdfast._lease import lock_advice as _lock_advice
+from holdfast._lease import spares as _spares
 from holdfast._lease.lock_request import UNLIMITED, Request, Slots
 from holdfast._lease.named_lock import NamedLock
 from holdfast._lease.queue import wait_in_queue
+from holdfast._lease.spares import LockLease
 from holdfast._wire import calls, locks_pb2
 from holdfast.changesources import LockFence
 from holdfast.errors import (
@@ -28,6 +30,7 @@ from holdfast.errors import (
     LockTaken,
     NotApplied,
     OutcomeUnknown,
+    Refused,
     Unavailable,
 )
 from holdfast.lease import LeaseHolder
@@ -128,7 +131,7 @@ class HeldLock:
     or the program exits.
     """
 
-    def __init__(self, fence: LockFence, slot: int, lease: LeaseHolder, request: Request) -> None:
+    def __init__(self, fence: LockFence, slot: int, lease: LockLease, request: Request) -> None:
         self.fence = fence
         """Proof that the lock is held, for writes: ``fence=lock.fence``."""
         self.slot = slot
@@ -163,6 +166,7 @@ class HeldLock:
         Raises:
             LeaseLost: the lock is lost before or during the call.
         """
+        self.lease.purpose = None  # This request may arrive after the release.
         request = replace(self._request, label=label, wait=None)
         granted = await self.lease.guard(_ask(self.lease, request, 0, only_free=True))
         if granted is None or granted.token != self.fence.token:
@@ -185,6 +189,9 @@ class Locks:
         ends_with_client: whether closing the client and the exit of the program free the locks.
         thread: the id of the thread that :meth:`hold` blocks.
     """
+
+    _keeps_spares = True
+    """Whether a request may use the lease of an earlier one, and so skip :meth:`open_lease`."""
 
     def __init__(
         self, context: Context, *, ends_with_client: bool = False, thread: int | None = None
@@ -250,8 +257,9 @@ class Locks:
             LeaseLost: the client was closed meanwhile.
             ValueError: the options contradict each other.
         """
-        request = Request(name, slots, capacity, weight, shared, exclusive, label, ttl, grace, wait)
-        return await self.hold_as(replace(request, thread=self._thread))
+        options = (slots, capacity, weight, shared, exclusive, label, ttl, grace, wait)
+        request = Request(name, *options, began=boottime.now(), thread=self._thread)
+        return await self.hold_as(request)
 
     def lock(
         self,
@@ -347,7 +355,7 @@ class Locks:
         except Unavailable as error:
             raise before_sending(error) from None
 
-    async def open_lease(self, request: Request) -> LeaseHolder:
+    async def open_lease(self, request: Request) -> LockLease:
         """Opens the lease under which one request waits and holds."""
         ttl_ms, grace_ms = round(request.ttl * 1000), round(request.grace * 1000)
 
@@ -358,7 +366,7 @@ class Locks:
             opened = await context.write(calls.OPEN_LOCK_LEASE, opening)
             return Lease(opened.lease_id, 0, ttl_ms / 1000)
 
-        lease = await LeaseHolder.open_with(
+        lease = await LockLease.open_with(
             self._context,
             ask,
             request.ttl,
@@ -371,10 +379,17 @@ class Locks:
 
     async def _hold(self, request: Request) -> HeldLock:
         await self._context.check_name("lock", request.name)
+        spares, purpose = _spares.here(), (self._context, request.ttl, request.grace)
+        may_keep = self._keeps_spares and self._ends_with_client
+        leaves_spare = may_keep and spares.is_in_demand(self._context.engine)
+        spare = spares.take(purpose) if leaves_spare else None
+        if spare is not None and (held := await _hold_if_free(spare, request)):
+            return held
         has_lost_a_lease, first = False, 0
         while True:
             try:
                 lease = await self.open_lease(request)
+                lease.purpose = purpose if leaves_spare else None
                 earlier, first = first, first or lease.lease.id
                 return await _hold_under(lease, request, earlier)
             except (LeaseLost, NotApplied, OutcomeUnknown) as error:
@@ -384,12 +399,26 @@ class Locks:
                     raise
 
 
-async def _hold_under(lease: LeaseHolder, request: Request, earlier: int) -> HeldLock:
+async def _hold_if_free(spare: LockLease, request: Request) -> HeldLock | None:
+    """Asks once under a spare lease, and ends that unless it gets the lock."""
+    granted = None
+    try:
+        # The spare itself may be the cause of a refusal. Otherwise a new lease is refused as well.
+        with contextlib.suppress(Refused):
+            granted = await spare.guard(_ask(spare, request, 0, only_free=True))
+    finally:
+        if granted is None:
+            spare.give_up()
+    return None if granted is None else _held(spare, request, granted)
+
+
+async def _hold_under(lease: LockLease, request: Request, earlier: int) -> HeldLock:
     """Waits at the place of lease ``earlier``, if not 0. Ends the lease unless it gets the lock."""
     try:
         is_late = request.wait_left() <= 0
         granted = await lease.guard(_ask(lease, request, earlier, only_free=is_late))
         if granted is None and not is_late:
+            lease.purpose = None
             _lock_advice.check_wait(lease, request)
             waiting = task.start(_await_grant(lease, request, earlier))
             with contextlib.suppress(TimeoutError):
@@ -402,6 +431,10 @@ async def _hold_under(lease: LeaseHolder, request: Request, earlier: int) -> Hel
         with contextlib.suppress(HoldfastError, TimeoutError):
             await task.within(request.time_left(), task.start(lease.close()))
         raise LockTaken(request.name)
+    return _held(lease, request, granted)
+
+
+def _held(lease: LockLease, request: Request, granted: locks_pb2.LockGranted) -> HeldLock:
     _lock_advice.note_grant(lease, request)
     return HeldLock(LockFence(request.name, granted.token), granted.slot, lease, request)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from holdfast._engine import arguments
+from holdfast._lease import spares
 from holdfast._wire import calls, removal_pb2
 
 if TYPE_CHECKING:
@@ -78,4 +79,5 @@ class Removal:
             Refused: as ``IN_USE`` if the namespace has a live lease.
         """
         request = removal_pb2.RemoveNamespaceRequest(namespace=name)
+        await spares.here().close_in(name)
         return (await self._context.write(calls.REMOVE_NAMESPACE, request)).is_complete

@@ -6,5 +6,6 @@
   told. ``claim_watch`` notices grants and losses, and ``groups`` finds the change sources that
   share an owner.
 - A lock: ``lock_request`` has the options, ``queue`` waits for the grant, and ``named_lock`` is the
-  reusable object. ``lock_advice`` warns of odd uses.
+  reusable object. ``spares`` passes a lease on to the next request. ``lock_advice`` warns of odd
+  uses.
 """

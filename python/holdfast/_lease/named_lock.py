@@ -17,7 +17,7 @@ from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, boottime, task
 from holdfast._lease import lock_advice as _lock_advice
 from holdfast.errors import HoldfastError, LeaseLost, LockTaken
 
@@ -67,9 +67,8 @@ class NamedLock:
             LeaseLost: the client was closed meanwhile.
         """
         name, user = self.request.name, threading.get_ident()
-        request = replace(
-            self.request, wait=seconds, thread=user if blocks_thread else None
-        ).begun()
+        thread = user if blocks_thread else None
+        request = replace(self.request, wait=seconds, began=boottime.now(), thread=thread)
         return lambda: self._locks.unless_closed(
             name, self._acquire(request, user), Acquisition.give_up
         )

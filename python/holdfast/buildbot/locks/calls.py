@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
+    from holdfast._lease.spares import LockLease
     from holdfast.lease import LeaseHolder
     from holdfast.locks import Lock
 
@@ -176,7 +177,9 @@ class _Locks(Locks):
     otherwise keep its lock, or be granted it from the queue, for minutes afterwards.
     """
 
-    async def open_lease(self, request: Request) -> LeaseHolder:
+    _keeps_spares = False
+
+    async def open_lease(self, request: Request) -> LockLease:
         lease = await super().open_lease(request)
         task.spawn(_free_at_end(lease))
         return lease

@@ -11,9 +11,8 @@ PACKAGE = Path(holdfast.__file__).parent
 LAYERS = [
     "_call _pasted _wire errors",
     "_engine",
-    "_allowed _events changesources cluster exclusive follow instance masters removal state "
-    "transfer watch",
-    "_lease held_claim lease locks",
+    "_allowed _events changesources cluster exclusive follow instance masters state transfer watch",
+    "_lease held_claim lease locks removal",
     "_standby standby",
     "_facade",
     "__init__ _pickled_names aio client twisted",

@@ -249,6 +249,7 @@ def test_default_label_always_fits(monkeypatch, program, label):
 # `wait=inf` ended the package's thread, and each waiter saw every grant.
 # guarantee: lock-slots
 def test_lock_takes_three_writes_and_a_waiter_sees_only_its_grant(client, monkeypatch):
+    monkeypatch.setattr("holdfast._lease.spares.SECONDS", 0.0)
     client.locks.hold("job").release()
     names, seen = [], []
     plan, take = Unary.__init__, Watch.take
