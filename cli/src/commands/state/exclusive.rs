@@ -11,15 +11,12 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_client::{Created, Creator, ExclusiveError, ExclusiveOptions, Reason, State};
 
-use super::value::{Newline, VALUE_BYTES_MAX, check_value, too_large};
+use super::value::{INPUT_BYTES_MAX, Newline, check_value};
 use crate::cluster::Connection;
 use crate::commands::guarded::creation::{self, Creation};
 use crate::commands::guarded::{self, Job, Rules, Signals, Timing};
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::words::{human, parse_duration};
-
-/// The longest output of the command: a value and a newline.
-const OUTPUT_BYTES_MAX: u64 = VALUE_BYTES_MAX + 1;
 
 /// The flags of `state create --exclusive`.
 #[derive(Debug, Args)]
@@ -107,7 +104,7 @@ impl Exclusive<'_> {
         let mut made = Err(Unmade::Lost);
         let run = async |signals: &mut Signals| {
             let judge = |creation| self.judge(creation);
-            made = creation::run(&job, &creator, OUTPUT_BYTES_MAX + 1, signals, judge).await?;
+            made = creation::run(&job, &creator, INPUT_BYTES_MAX + 1, signals, judge).await?;
             Ok(if let Err(Unmade::Interrupted(exit)) = made { exit } else { Exit::Done })
         };
         let ended = guarded::run_holder(self.connection, job.rules, self.output, run).await;
@@ -116,11 +113,9 @@ impl Exclusive<'_> {
 
     fn judge(&self, creation: Creation) -> Result<Vec<u8>, Unmade> {
         match creation {
-            Creation::Printed(bytes) if bytes.len() as u64 > OUTPUT_BYTES_MAX => {
-                Err(Unmade::Failed(too_large("the output of the command")))
-            }
             Creation::Printed(bytes) => {
-                let value = self.newline.strip(bytes);
+                let value = self.newline.strip(bytes, self.raw, "the output of the command");
+                let value = value.map_err(Unmade::Failed)?;
                 check_value(&value, self.raw).map(|()| value).map_err(Unmade::Failed)
             }
             Creation::Failed(code) => Err(Unmade::Failed(

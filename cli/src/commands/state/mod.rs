@@ -25,7 +25,7 @@ use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text
 use crate::words::ObjectName;
 use exclusive::{Exclusive, ExclusiveArgs};
 use source::Source;
-use value::{Newline, read_value, shown};
+use value::{Newline, read_unchecked, read_value, shown};
 
 pub(crate) use args::{StateArgs, StateVerb};
 
@@ -90,7 +90,7 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             key_of(object, key, fence).add(*number).await
         }
         StateVerb::Append { object, key, text, fence, newline } => {
-            key_of(object, key, fence).append(read_value(text, true, *newline)?).await
+            key_of(object, key, fence).append(read_unchecked(text, false, *newline)?).await
         }
         StateVerb::Del { object, key, fence } => key_of(object, key, fence).delete().await,
         StateVerb::Follow { object, after, empty_batches } => {

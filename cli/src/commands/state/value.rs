@@ -13,19 +13,34 @@ const SHOWN_MAX: usize = 60;
 const RAW: &str = "--raw stores any bytes";
 /// Maximum size of a value, in bytes.
 pub(super) const VALUE_BYTES_MAX: u64 = 1 << 20;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// The longest input that can be a value: with a byte order mark and CRLF.
+pub(super) const INPUT_BYTES_MAX: u64 = VALUE_BYTES_MAX + BYTE_ORDER_MARK.len() as u64 + 2;
 
 /// How a value is read or printed. By default it is a line, as `echo` writes it and `read` expects it.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Newline {
-    /// Pass the value byte for byte: drop no final newline from input, and add none to output
+    /// Pass the value byte for byte: drop no byte order mark or final newline from input, and add no newline to output
     #[arg(long)]
     exact: bool,
 }
 
 impl Newline {
-    pub(super) fn strip(self, mut bytes: Vec<u8>) -> Vec<u8> {
-        bytes.pop_if(|last| !self.exact && *last == b'\n');
-        bytes
+    /// Takes the value out of a file's content, which errors call `name`. A `raw` value loses only the final LF.
+    pub(super) fn strip(self, mut bytes: Vec<u8>, raw: bool, name: &str) -> Outcome<Vec<u8>> {
+        if bytes.len() as u64 > INPUT_BYTES_MAX {
+            return Err(too_large(name));
+        }
+        if bytes.pop_if(|last| !self.exact && *last == b'\n').is_some() {
+            bytes.pop_if(|last| !raw && *last == b'\r');
+        }
+        let value = self.unmarked(&bytes, raw);
+        if value.len() as u64 > VALUE_BYTES_MAX { Err(too_large(name)) } else { Ok(value) }
+    }
+
+    fn unmarked(self, bytes: &[u8], raw: bool) -> Vec<u8> {
+        let text = bytes.strip_prefix(BYTE_ORDER_MARK).filter(|_| !raw && !self.exact);
+        text.unwrap_or(bytes).to_vec()
     }
 
     pub(crate) fn answer(
@@ -41,14 +56,23 @@ impl Newline {
     }
 }
 
-/// Reads a value given on the command line. `-` means stdin.
+/// Reads a value given on the command line, which must be JSON unless it is `raw`. `-` means stdin.
 pub(crate) fn read_value(text: &str, raw: bool, newline: Newline) -> Outcome<Vec<u8>> {
-    let bytes = match text {
-        "-" => newline.strip(read_stdin()?),
-        text => text.as_bytes().to_vec(),
-    };
+    let bytes = read_unchecked(text, raw, newline)?;
     check_value(&bytes, raw)?;
     Ok(bytes)
+}
+
+/// Like [`read_value`], but the value may be any text.
+pub(crate) fn read_unchecked(text: &str, raw: bool, newline: Newline) -> Outcome<Vec<u8>> {
+    const NAME: &str = "the value on stdin";
+    if text != "-" {
+        return Ok(newline.unmarked(text.as_bytes(), raw));
+    }
+    match Input::stdin()?.bytes(INPUT_BYTES_MAX) {
+        Err(failure) if failure.code == Code::BadRequest => Err(too_large(NAME)),
+        read => newline.strip(read?, raw, NAME),
+    }
 }
 
 /// Refuses a value that is not JSON, unless `raw` is set.
@@ -56,15 +80,7 @@ pub(crate) fn check_value(bytes: &[u8], raw: bool) -> Outcome<()> {
     if raw { Ok(()) } else { check_json(bytes, RAW) }
 }
 
-fn read_stdin() -> Outcome<Vec<u8>> {
-    match Input::stdin()?.bytes(VALUE_BYTES_MAX + 1) {
-        Err(failure) if failure.code == Code::BadRequest => Err(too_large("the value on stdin")),
-        read => read,
-    }
-}
-
-/// The error for a value that was too large to read completely.
-pub(super) fn too_large(name: &str) -> Failure {
+fn too_large(name: &str) -> Failure {
     input::too_large(name, None, VALUE_BYTES_MAX)
         .help("nothing was written; a stored object may be larger: holdfast object save FILE")
         .field("reason", Reason::ValueTooLarge)
@@ -83,7 +99,10 @@ pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
     };
     if text.len() < bytes.len() {
         let cause = "it begins with a byte-order mark, which no reader of JSON takes";
-        return refused(cause.to_owned(), "save it without the mark".to_owned());
+        return refused(
+            cause.to_owned(),
+            "leave out --exact, or save it without the mark".to_owned(),
+        );
     }
     let Err(error) = serde_json::from_str::<IgnoredAny>(text) else { return Ok(()) };
     let is_word = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || c == '_');
@@ -132,6 +151,16 @@ mod tests {
         assert!(check_value(b"\"\xff\"", true).is_ok());
         let failure = check_value("\u{feff}1".as_bytes(), false).unwrap_err();
         assert!(failure.cause.unwrap().contains("byte-order mark"));
+    }
+
+    #[test]
+    fn the_limit_counts_neither_the_mark_nor_the_line_end() {
+        let strip = |bytes| {
+            let file = [BYTE_ORDER_MARK, &vec![b'1'; bytes], b"\r\n"].concat();
+            Newline::default().strip(file, false, "it").map(|value| value.len())
+        };
+        assert_eq!(strip(1 << 20), Ok(1 << 20));
+        assert_eq!(strip((1 << 20) + 1).unwrap_err().code, Code::BadRequest);
     }
 
     #[test]

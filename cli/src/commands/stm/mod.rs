@@ -16,7 +16,7 @@ use holdfast_client::{WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
-use super::state::value::{Newline, check_json, read_value, shown};
+use super::state::value::{Newline, check_json, read_unchecked, shown};
 use super::{stray, watch};
 use crate::cluster::Connection;
 use crate::files::Input;
@@ -47,7 +47,8 @@ async fn carry_out(connection: &Connection, verb: &StmVerb, output: Output) -> O
             get(&connection.reading(read.local), key, *newline, output).await
         }
         StmVerb::Put { key, value, if_version, codec, fence, newline } => {
-            let content = content(&read_value(value, true, *newline)?, *codec)?;
+            let value = read_unchecked(value, *codec != CodecName::Json, *newline)?;
+            let content = content(&value, *codec)?;
             stray::check_variable(connection, key).await?;
             let plan = expecting(key, *if_version).put(key.clone(), content);
             put(connection, fence, key, plan, output).await
