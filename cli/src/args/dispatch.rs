@@ -24,7 +24,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
     match command {
         // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.
         Command::Serve(args) => serve::run(args, output),
-        Command::Join(args) => join::run(args),
+        Command::Join(args) => join::run(args, matches),
         Command::Form(args) => form::run(args, output),
         Command::Config(args) => config::run(args, matches, output),
         Command::Completions { shell } => Ok(help::completions(*shell, output)),

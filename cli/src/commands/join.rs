@@ -4,15 +4,16 @@ use std::io::{self, BufReader, Read as _, Seek as _, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt as _;
 
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command};
 use holdfast_node::config::CLIENT_PORT;
 use holdfast_node::{Access, Protection, own_ip};
 use holdfast_proto::secrets::{JoinLine, TEXT_BYTES_MAX};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::files::Input;
 use crate::files::lines::Lines;
-use crate::output::{Code, Exit, Failure, Outcome};
+use crate::files::{Input, dirs};
+use crate::output::{Code, Exit, Failure, Outcome, shell};
 use crate::serve::{self, ServeArgs, config_file};
 
 #[derive(Debug, Args)]
@@ -27,7 +28,7 @@ pub(crate) struct JoinArgs {
     pub(crate) serve: ServeArgs,
 }
 
-pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
+pub(crate) fn run(args: &JoinArgs, matches: &ArgMatches) -> Outcome<Exit> {
     let bad = |what: &str| {
         Failure::new(Code::BadJoinLine, what)
             .help("copy the whole line again, or get a new one: holdfast members invite")
@@ -53,8 +54,34 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     serve.join.extend(line.endpoints.iter().cloned());
     serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
     let mut access = Access::default();
-    (access.protection, access.only_join) = (Protection::Invited(line), args.no_start);
+    access.protection = Protection::Invited(line);
+    access.only_join = args.no_start.then(|| serve_line(&serve, matches)).transpose()?;
     serve::run_with(&serve, file, access)
+}
+
+/// The command that starts the node with the settings that it has joined with.
+fn serve_line(serve: &ServeArgs, matches: &ArgMatches) -> Outcome<String> {
+    let (_, matches) = matches.subcommand().ok_or_else(|| Failure::bug("join is no subcommand"))?;
+    let mut words = vec!["holdfast serve".to_owned()];
+    words.extend(serve.client_addr.map(|addr| shell::option("--client-addr", &addr.to_string())));
+    if let Some(dir) = &serve.data_dir {
+        words.push(format!("--data-dir {}", shell::path(&dirs::data_dir(dir)?)));
+    }
+    for flag in ServeArgs::augment_args(Command::new("serve")).get_arguments() {
+        let (id, name) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
+        let is_given = matches.value_source(id).is_some_and(|it| it != ValueSource::DefaultValue);
+        if !is_given || ["client_addr", "data_dir", "seed"].contains(&id) {
+            continue;
+        }
+        let name = format!("--{name}");
+        if flag.get_action().takes_values() {
+            let values = matches.get_raw(id).into_iter().flatten();
+            words.extend(values.map(|value| shell::option(&name, &value.to_string_lossy())));
+        } else if matches.get_flag(id) {
+            words.push(name);
+        }
+    }
+    Ok(words.join(" "))
 }
 
 /// Re-executes as `holdfast join -` to hide the join line, because every user can read a process's arguments.

@@ -167,7 +167,7 @@ impl Security {
 }
 
 /// Whether a `host:port` endpoint is a loopback address. Names are not resolved.
-pub(crate) fn is_loopback(endpoint: &str) -> bool {
+pub fn is_loopback(endpoint: &str) -> bool {
     let host = address::split(endpoint).map_or(endpoint, |(host, _)| host);
     let ip = host.parse::<IpAddr>();
     host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())

@@ -118,9 +118,8 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         () = &mut stop => return Ok(()),
     };
     let (id, cluster) = (identity.own.node_id, &identity.own.cluster_id);
-    if access.only_join {
-        let addr = config.client_addr;
-        tracing::info!("joined as n{id}; start the node with holdfast serve --client-addr {addr}");
+    if let Some(serve) = &access.only_join {
+        tracing::info!("joined as n{id}; start the node with {serve}");
         return Ok(());
     }
     prove_syncs(&config).await?;

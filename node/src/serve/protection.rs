@@ -23,7 +23,8 @@ pub struct Access {
     /// Whether to use TLS.
     pub protection: Protection,
     /// Exit as soon as the cluster has accepted the node, so that a service manager can run the node from then on.
-    pub only_join: bool,
+    /// The value is the command that starts the node, for the log.
+    pub only_join: Option<String>,
     /// Add an admin, and write its credential to `admin.credential` in the data directory.
     pub new_admin: bool,
     /// Called after the node has formed a secured cluster during this startup.

@@ -3,13 +3,14 @@
 // guarantee: cluster-identity, distant-nodes
 
 use std::os::unix::net::UnixDatagram;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, as_flags, connect, http, machines, ports,
-    run_holdfast, wait_for, without_elections,
+    Child, Cluster, Ended, HANG, NodeProcess, Options, PATIENCE, as_flags, connect, holdfast, http,
+    isolated, machines, ports, run_holdfast, wait_for, without_elections,
 };
 
 const MOUNTED: &str = "is the disk mounted?";
@@ -157,12 +158,25 @@ async fn a_node_that_has_only_joined_says_that_nobody_finds_it() -> anyhow::Resu
     let (client, peer) = (ports[0].address(), ports[1].address());
     let flags = format!("--no-start --data-dir @/new --client-addr {client} --peer-addr {peer}");
     let joined = cluster.run(&format!("join {line} {flags}"))?;
-    let advises = joined.stderr.contains(&format!("holdfast serve --client-addr {client}"));
-    ensure!(joined.code == Some(0) && advises, "{joined:?}");
+    ensure!(joined.code == Some(0), "{joined:?}");
+    let (_, advice) =
+        joined.stderr.split_once("start the node with holdfast ").context("advice")?;
     let node = NodeProcess::serve(&dir, &ports[2..], &[], without_elections())?;
     let says =
         async || node.tail(20).contains("the --client-addr that it joined with").then_some(());
     cluster.wait("it says so", says).await?;
+    drop(node);
+
+    // The advised command starts it where the cluster looks for it.
+    let mut serve = isolated(holdfast()?);
+    serve.args(advice.lines().next().context("a line")?.split(' ')).envs(without_elections());
+    let _node = Child::start(serve.stderr(Stdio::null()))?;
+    let votes = async || {
+        let members = cluster.run("members -o jsonl").ok()?.stdout;
+        let is_it = |row: &&str| row.contains(&client) && row.contains(&peer);
+        members.lines().find(is_it)?.contains("\"voter\":true").then_some(())
+    };
+    cluster.wait("it votes", votes).await?;
     cluster.finish().await
 }
 
