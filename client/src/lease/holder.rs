@@ -171,6 +171,7 @@ impl LeaseHolder {
                                 lock: OnceLock::new(),
                                 is_released: watch::Sender::new(false),
                                 loss_logged: Once::new(),
+                                failed: OnceLock::new(),
                                 is_closed: false.into(),
                                 runtime: Handle::current(),
                                 _instance: master.map(|(_, instance)| instance.clone()),

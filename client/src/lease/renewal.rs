@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
-use holdfast_proto::v1::Reason;
+use holdfast_proto::failure;
+use holdfast_proto::v1::{AcquireRequest, Reason};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::Code;
@@ -52,6 +53,8 @@ pub(super) struct Held {
     /// Whether that lock was released by its token. The lease goes on, because it may have other grants.
     pub(super) is_released: watch::Sender<bool>,
     pub(super) loss_logged: Once,
+    /// Set if a master's work has failed: the time of its last sign of work, since boot.
+    pub(super) failed: OnceLock<Duration>,
     /// Whether the cluster has confirmed that the lease is closed.
     pub(super) is_closed: AtomicBool,
     pub(super) ledger: Arc<Ledger>,
@@ -138,9 +141,32 @@ impl Held {
         answer
     }
 
+    /// Notes that a master's work has failed, and has shown no sign for `idle`. [`Held::close`] tells the cluster.
+    pub(super) fn note_failure(&self, idle: Duration) {
+        self.failed.get_or_init(|| BootTime::now().since_boot().saturating_sub(idle));
+    }
+
+    /// Takes the lock that marks a [`failure`]. A refusal only makes the event a handover, so it is no error.
+    async fn report_failure(&self, client: &Client) -> Result<(), Error> {
+        let Some(worked_until) = self.failed.get() else { return Ok(()) };
+        let idle = BootTime::now().since_boot().saturating_sub(*worked_until);
+        let request = AcquireRequest {
+            namespace: client.namespace().to_owned(),
+            name: failure::lock_name(self.lease.id, idle),
+            lease_id: self.lease.id,
+            only_free: true,
+            ..AcquireRequest::default()
+        };
+        match client.write(request).await {
+            Ok(_) | Err(Error::Refused { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Ends the lease in the cluster and closes its session. A lease without a master may keep the session as a spare.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
+        self.report_failure(&renewer).await?;
         let freed = self.note(renewer.masters().close(self.lease.id, self.lock.get()).await?);
         self.is_closed.store(true, Ordering::Relaxed);
         if self.lease.master == 0 {

@@ -237,6 +237,7 @@ class Background(Run[Any]):
 
     def _note_return(self, turn: Turn) -> None:
         if not turn.is_stopping and not self._is_last:
+            turn.note_failure()
             text = "the work returned unasked; end it with turn.wait_stopping()"
             self._note_error("has failed in its work", text, None)
 

@@ -195,8 +195,11 @@ class Run(Generic[T]):
             if isinstance(error, cancelled) and turn.is_stopping:
                 if turn.cancelled.told:
                     log.warning("master %s has cancelled its work", self._settings.master)
-            elif not self._outlasts(turn, error):
-                raise
+            else:
+                if isinstance(error, Exception):
+                    turn.note_failure()
+                if not self._outlasts(turn, error):
+                    raise
         else:
             self._note_return(turn)
         finally:

@@ -63,6 +63,8 @@ class Turn:
         """Whether the thread of the work has got this turn."""
         self.is_working = False
         """Set by the thread of the work."""
+        self.failed_since: float | None = None
+        """The last sign of work on CLOCK_BOOTTIME, if the work has failed or its lease ran out."""
         self.cancelled: task.Signal[bool] = task.Signal()
         """Fires at the cut-off. Calls fail only after it, so that work sees its cancellation."""
         self.asked: task.Signal[str] = task.Signal()
@@ -106,8 +108,20 @@ class Turn:
     def ask(self, why: str) -> None:
         """Asks the work to stop."""
         # A forked child must not wake its copies of the parent's coroutines.
-        if self._pid == os.getpid():
-            self.asked.tell(why)
+        if self._pid != os.getpid():
+            return
+        lease = self.claim.lease
+        is_late = (
+            lease.life.loss() in (None, Loss.EXPIRED) and lease.life.remaining() <= self._notice
+        )
+        if is_late and self.asked.told is None:
+            self.failed_since = lease.life.until - (lease.grace or lease.lease.ttl)
+        self.asked.tell(why)
+
+    def note_failure(self) -> None:
+        """Notes that the work has ended unasked, and should not have."""
+        if not self.is_stopping:
+            self.failed_since = boottime.now()
 
     async def begin(self) -> None:
         """Confirms the claim, and starts to follow its moves and its lease."""

@@ -5,6 +5,7 @@
 //! Invariant: the candidate, which closes leases, is called only while the command does not run.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use holdfast_client::candidate::{Candidate, Missed, Obstacle, Owned, Patience};
 use holdfast_client::grants::{Grants, Kind};
@@ -237,8 +238,20 @@ impl Grant for Claim {
         Some(&self.owned.moves)
     }
 
+    fn note_failure(&self, idle: Duration) {
+        self.owned.note_failure(idle);
+    }
+
     async fn release(self) -> Result<bool, Error> {
+        let has_failed = self.owned.has_failed();
         drop(self.owned.moves);
+        if has_failed {
+            // Only the end of the lease reports a failure.
+            return match self.owned.lease.close().await {
+                Err(error) if error.known_reason() == Some(Reason::LeaseLost) => Ok(false),
+                freed => Ok(freed? > 0),
+            };
+        }
         // `HeldClaim::release` would report a lease that expires during the call as a loss, after the command's end.
         let Fence { change_source, token } = self.owned.claim.fence();
         let was_held = match self.client.change_sources().release(change_source, token).await {

@@ -36,8 +36,8 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// Repeats the check. Returns only when it has not passed for too long.
-    pub(super) async fn until_overdue(&self, env: &[Variable]) -> Failure {
+    /// Repeats the check. Returns only when it has not passed for too long, and says for how long.
+    pub(super) async fn until_overdue(&self, env: &[Variable]) -> (Failure, Duration) {
         let (mut allowed, mut began) = (self.start, Instant::now());
         loop {
             let (mut fate, mut output) = ("has not ended".to_owned(), Vec::new());
@@ -55,8 +55,9 @@ impl Check {
                     output = newest;
                 }
             };
-            if timeout_at(Instant::now() + allowed, until_pass).await.is_err() {
-                return overdue(allowed, &fate, &output);
+            let passed = Instant::now();
+            if timeout_at(passed + allowed, until_pass).await.is_err() {
+                return (overdue(allowed, &fate, &output), passed.elapsed());
             }
             allowed = self.limit;
         }

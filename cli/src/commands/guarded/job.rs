@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use holdfast_client::stop_schedule::{self, TAKEN_NOTICE};
 use holdfast_client::{BootTime, Error, MoveListener};
+use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::check::Check;
@@ -21,6 +22,7 @@ use super::processes::{self, Descendants, STUCK_AFTER, Survivors};
 use super::signals::{Caught, Signals};
 use super::wait::LEAVE_MAX;
 use crate::output::{Code, Exit, Failure, Outcome, Output};
+use crate::system::children;
 use crate::words::human;
 
 /// The grace period divided by this number is a safety margin: we assume that the grant expires that much earlier. A
@@ -41,6 +43,9 @@ pub(crate) trait Grant {
     fn moves(&self) -> Option<&MoveListener> {
         None
     }
+
+    /// Notes that the command has failed, and has shown no sign of work for `idle`. Only a claim tells the cluster.
+    fn note_failure(&self, _idle: Duration) {}
 
     /// Frees the grant, and returns whether it was still held.
     async fn release(self) -> Result<bool, Error>;
@@ -127,6 +132,9 @@ impl Job<'_> {
         let (subject, mut stop) = (&self.subject, Stop::default());
         let mut ended =
             self.follow_guard(&held, descendants.callers_group, pipe, signals, &mut stop).await;
+        if stop.reason.is_none() && !signals.is_told_to_stop() && has_crashed(&ended) {
+            held.note_failure(Duration::ZERO);
+        }
         let survivors = match &ended {
             Ok(summary) => Ok(summary.survivors.clone()),
             Err(_) => self.kill_unguarded(descendants, &held).await,
@@ -231,7 +239,8 @@ impl Job<'_> {
                     Some(Report::Ended(summary)) => break Some(summary),
                     None => break None,
                 },
-                Some(failure) = &mut overdue, if is_checking && stop.reason.is_none() => {
+                Some((failure, idle)) = &mut overdue, if is_checking && stop.reason.is_none() => {
+                    held.note_failure(idle);
                     self.order(stop, &mut guard, now() + CHECK_NOTICE, failure);
                 }
                 () = sleep(TICK) => {}
@@ -260,7 +269,13 @@ impl Job<'_> {
             Failure::new(Code::CommandFailed, format!("the guard of the command {fate}"))
                 .help("the command was killed, too; run it again")
         })?;
-        Ok(Summary { code: summary.code.filter(|_| held.is_live()), ..summary })
+        let code = summary.code.filter(|_| held.is_live());
+        if code.is_none() {
+            // The deadline that the guard had was one ttl or grace period after the last renewal.
+            let Timing { ttl, grace } = self.timing;
+            held.note_failure((now() + grace.unwrap_or(ttl)).saturating_sub(until));
+        }
+        Ok(Summary { code, ..summary })
     }
 
     fn start_guard(&self, args: &GuardArgs, pipe: Option<PipeWriter>) -> io::Result<Guard> {
@@ -331,4 +346,10 @@ impl Job<'_> {
             stop.kill_at = Some(at);
         }
     }
+}
+
+/// Whether the command or its guard has ended badly. A command that dies of SIGQUIT was told to stop.
+fn has_crashed(ended: &Outcome<Summary>) -> bool {
+    let orderly = [0, children::exit_code(Signal::QUIT.as_raw())];
+    ended.as_ref().map_or(true, |it| it.code.is_some_and(|code| !orderly.contains(&code)))
 }

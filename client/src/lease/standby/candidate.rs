@@ -119,6 +119,20 @@ pub enum Missed {
     Failed(Error),
 }
 
+impl Owned {
+    /// Notes that the work has failed, and has shown no sign for `idle`. If the lease is then closed while it has the
+    /// claim, the cluster's events show a failover instead of a handover.
+    pub fn note_failure(&self, idle: Duration) {
+        self.lease.held.note_failure(idle);
+    }
+
+    /// Whether [`Owned::note_failure`] was called.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.lease.held.failed.get().is_some()
+    }
+}
+
 impl From<Error> for Missed {
     fn from(error: Error) -> Missed {
         Missed::Failed(error)

@@ -214,6 +214,11 @@ impl Standby {
         self.progress.note(Step::Leased(owned.lease.held.clone()));
         drop(running);
         if let Some(ended) = ended {
+            if matches!(&ended, Ended::Unasked(result) if result.is_err() || self.is_spawned)
+                || matches!(ended, Ended::Panicked(_))
+            {
+                owned.note_failure(Duration::ZERO);
+            }
             return ended;
         }
         let master = &self.candidate.master;

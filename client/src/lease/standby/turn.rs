@@ -235,6 +235,17 @@ impl Clock {
         self.asked_at.get_or_init(BootTime::now);
         if self.advance(Stage::Asked) {
             tracing::info!("master {} stops its work: {reason}", self.master);
+            self.note_late_renewal();
+        }
+    }
+
+    /// A stop counts as a failure if the lease was running out, even if a late renewal then saves the lease.
+    fn note_late_renewal(&self) {
+        let Some(owned) = self.owned.upgrade() else { return };
+        let (held, now, lost_at) = (&owned.lease.held, BootTime::now(), owned.lease.lost_at());
+        if matches!(held.expiry.loss(), None | Some(Loss::Expired)) && lost_at <= now + self.notice
+        {
+            owned.note_failure((now + span(held.lease.ttl, held.grace)).since(lost_at));
         }
     }
 
