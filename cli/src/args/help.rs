@@ -5,10 +5,12 @@ use clap_complete::Shell;
 use serde_json::json;
 
 use super::{early, groups};
-use crate::output::{Code, Exit, Failure, Format, Outcome, Output, print_styled, runbook};
+use crate::output::{
+    Code, Exit, Failure, Format, Outcome, Output, interfaces, print_styled, runbook,
+};
 use crate::words::nearest;
 
-/// Explains a command or an error code. Without a topic, prints the general help.
+/// Explains a command, an error code, or a method of an interface that Holdfast follows. Without a topic, prints the general help.
 pub(crate) fn help(topic: &[String], output: Output) -> Outcome<Exit> {
     let text = match topic {
         [] => groups::grouped(early::command()).render_long_help().ansi().to_string(),
@@ -25,6 +27,7 @@ pub(crate) fn help(topic: &[String], output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
+/// A command's help. If there is no such command, the words may name a method.
 fn of_command(words: &[String]) -> Outcome<String> {
     let mut root = early::command();
     root.build();
@@ -32,7 +35,9 @@ fn of_command(words: &[String]) -> Outcome<String> {
     for word in words {
         match command.find_subcommand_mut(word) {
             Some(found) => command = found,
-            None => return Err(unknown_topic(words)),
+            None => {
+                return interfaces::explain(&words.join(" ")).ok_or_else(|| unknown_topic(words));
+            }
         }
     }
     Ok(command.render_long_help().ansi().to_string())
@@ -42,9 +47,9 @@ fn unknown_topic(words: &[String]) -> Failure {
     let topic = words.join(" ");
     let command = visible(&early::command());
     let names = command.get_subcommands().map(Command::get_name);
-    let known = names.chain(Code::ALL.iter().map(|code| code.name()));
+    let known = names.chain(Code::ALL.iter().map(|code| code.name())).chain(interfaces::names());
     let failure = Failure::new(Code::Usage, format!("there is no help on {topic}"))
-        .cause("it is neither a command nor the code of an error");
+        .cause("it is not a command, an error code, or a method of Buildbot, Axon or GC3Pie");
     match nearest(&topic, known) {
         Some(near) => failure.help(format!("did you mean: holdfast help {near}")),
         None => failure.help("holdfast help lists the commands"),
@@ -123,5 +128,7 @@ mod tests {
         let failure = of_command(&words("no-qorum")).unwrap_err();
         assert_eq!(failure.code, Code::Usage);
         assert_eq!(failure.help.unwrap(), "did you mean: holdfast help no-quorum");
+        let failure = of_command(&words("getstate")).unwrap_err();
+        assert_eq!(failure.help.unwrap(), "did you mean: holdfast help getState");
     }
 }

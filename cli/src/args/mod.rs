@@ -114,8 +114,8 @@ pub(crate) enum Command {
     },
     /// Explain a command or an error code
     Help {
-        /// A command, or an error code such as no-quorum.
-        #[arg(value_name = "COMMAND|CODE")]
+        /// A command, an error code such as no-quorum, or a method of Buildbot, Axon or GC3Pie such as getState.
+        #[arg(value_name = "COMMAND|CODE|METHOD")]
         topic: Vec<String>,
     },
     /// Print the version

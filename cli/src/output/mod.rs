@@ -12,6 +12,7 @@
 pub(crate) mod codes;
 mod errors;
 pub(crate) mod escape;
+pub(crate) mod interfaces;
 mod line_buffer;
 pub(crate) mod long_list;
 mod progress;

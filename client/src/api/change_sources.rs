@@ -59,6 +59,7 @@ pub enum Claimed {
         token: u64,
     },
     /// Another lease or master owns the change source; nothing changed.
+    #[doc(alias = "ChangeSourceAlreadyClaimedError")]
     AlreadyClaimed(Claimant),
 }
 
@@ -108,6 +109,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `BAD_REQUEST` if a new [name](Client#names) is stray.
+    #[doc(alias = "findChangeSourceId")]
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
         if let Some(why) = stray::of_name("change source", name) {
             let all = self.list(None, None).await.map_err(Error::before_sending)?;
@@ -126,6 +128,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
+    #[doc(alias = "setChangeSourceMaster")]
     pub async fn set_master(&self, change_source: i64, master: i64) -> Result<Claimed, Error> {
         let ledger = self.client.ledgers().into_iter().find(|ledger| ledger.master == master);
         let ask =
@@ -151,6 +154,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
+    #[doc(alias = "setChangeSourceMaster")]
     pub async fn unset_master(&self, change_source: i64) -> Result<(), Error> {
         self.set(change_source, None).await.map(drop)
     }
@@ -159,6 +163,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common read errors (see `Client`).
+    #[doc(alias("getChangeSource", "get_change_source_master"))]
     pub async fn get(&self, change_source: i64) -> Result<Option<ChangeSource>, Error> {
         Ok(self.read(change_source, false).await?.changesource.map(ChangeSource::from))
     }
@@ -185,6 +190,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common read errors (see `Client`).
+    #[doc(alias = "getChangeSources")]
     pub async fn list(
         &self,
         active: Option<bool>,

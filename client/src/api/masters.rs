@@ -92,6 +92,7 @@ impl Masters {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `BAD_REQUEST` if a new [name](Client#names) is stray.
+    #[doc(alias = "findMasterId")]
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
         self.check_name(name).await?;
         let request = proto::FindMasterIdRequest {
@@ -107,6 +108,7 @@ impl Masters {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_MASTER` if the master does not exist.
+    #[doc(alias = "setMasterState")]
     pub async fn set_state(&self, master: i64, active: bool) -> Result<bool, Error> {
         let request = proto::SetMasterStateRequest {
             context: None,
@@ -121,6 +123,7 @@ impl Masters {
     ///
     /// # Errors
     /// The common read errors (see `Client`).
+    #[doc(alias = "getMaster")]
     pub async fn get(&self, master: i64) -> Result<Option<Master>, Error> {
         let request = proto::GetMasterRequest {
             read: self.client.read_options(),
@@ -134,6 +137,7 @@ impl Masters {
     ///
     /// # Errors
     /// The common read errors (see `Client`).
+    #[doc(alias = "getMasters")]
     pub async fn list(&self) -> Result<Vec<Master>, Error> {
         let read = self.client.read_options();
         let request = proto::ListMastersRequest { read, namespace: self.namespace() };

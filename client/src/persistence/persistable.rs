@@ -68,6 +68,7 @@ impl Identity {
 
     /// The object's id, if one has been assigned.
     #[must_use]
+    #[doc(alias("persistent_id", "_id"))]
     pub fn get(&self) -> Option<Id> {
         *self.lock()
     }

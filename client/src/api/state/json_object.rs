@@ -76,6 +76,7 @@ impl JsonObject {
     ///
     /// # Errors
     /// [`JsonError::Decode`], and the errors of [`State::get`].
+    #[doc(alias("getState", "thdGetState"))]
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, JsonError> {
         self.read(key).await?.map(|(_, value)| decode(key, &value.bytes)).transpose()
     }
@@ -84,6 +85,7 @@ impl JsonObject {
     ///
     /// # Errors
     /// [`JsonError::Encode`], and the errors of [`State::set`].
+    #[doc(alias("setState", "thdSetState"))]
     pub async fn set<T>(&self, key: &str, value: &T) -> Result<Written, JsonError>
     where
         T: Serialize + ?Sized,
@@ -96,6 +98,7 @@ impl JsonObject {
     ///
     /// # Errors
     /// The errors of [`JsonObject::get`] and [`JsonObject::set`].
+    #[doc(alias = "atomicCreateState")]
     pub async fn atomic_create<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,

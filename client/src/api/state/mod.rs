@@ -113,6 +113,7 @@ impl State {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `NAME_EMPTY` or `NAME_TOO_LONG` if a name is not 1 to 1,024
     /// bytes long.
+    #[doc(alias("getObjectId", "thdGetObjectId"))]
     pub async fn get_object_id(&self, name: &str, class_name: &str) -> Result<i64, Error> {
         let request = self.object_request(name, class_name, false);
         Ok(self.client.write(request).await?.object_id)
