@@ -100,4 +100,4 @@ pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, ser
 #[cfg(not(feature = "sim"))]
 pub use store::backup;
 #[cfg(not(feature = "sim"))]
-pub use web::guard;
+pub use web::{guard, page::VERDICT_HEADER};

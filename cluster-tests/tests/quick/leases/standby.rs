@@ -11,7 +11,7 @@ use holdfast_client::{
     Standby, Turn,
 };
 use holdfast_cluster_tests::{
-    Cluster, HANG, LONG_TTL, Options, holder, is_timed, lasting, lease, millis, wait_for,
+    Cluster, HANG, LONG_TTL, Options, holder, http, is_timed, lasting, lease, millis, wait_for,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -88,6 +88,22 @@ pub(super) async fn move_to_rival(site: &Site, wait: Duration) -> anyhow::Result
     let (sources, rival) = (site.direct.change_sources(), site.rival.lease().id);
     sources.await_claim(rival, site.source).await?;
     sources.begin_move(site.source, rival, wait).await?.context("the rival does not wait")
+}
+
+#[tokio::test]
+async fn failed_work_is_a_failover_and_finished_work_a_handover() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let start = |name| Master::start(cluster.client().standby("source", name).ttl(LONG_TTL));
+    for (name, result) in [("a", Err(anyhow!("broken"))), ("b", Ok(0)), ("c", Ok(0))] {
+        let mut master = start(name);
+        master.turn().await?.1.send(result).unwrap();
+        ensure!(master.result().await.is_ok() == (name != "a"));
+    }
+    let page = http::get(&cluster.endpoint(0), "/").await?.body;
+    let page = page.replace("<b><bdi>", "").replace("</bdi></b>", "");
+    let events = ["Failover: source went from a to b", "Handover: source went from b to c"];
+    ensure!(events.iter().all(|event| page.contains(event)), "{page}");
+    Ok(())
 }
 
 #[tokio::test]

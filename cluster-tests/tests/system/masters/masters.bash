@@ -38,3 +38,9 @@ stop() {
   for name; do kill "${pid[$name]}"; ended "$name"; done
   : >log
 }
+
+# event FROM TO SECONDS: shows the kind of the status page's event for these masters, if it took at least that long.
+event() {
+  curl -sS --noproxy '*' "http://$NODE/" | sed 's/<[^>]*>//g' |
+    perl -nle "print qq(\$1, $3 s or more) if /(\w+): web went from $1 to $2(?:,| in) ([\d.]+) (\w+)/ && (\$3 eq 'ms' ? 0 : \$2) >= $3"
+}

@@ -74,8 +74,10 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
     let is_same = match (&one.what, &other.what) {
         (Some(What::Election(a)), Some(What::Election(b))) => a.term == b.term,
         // A node that started during a failover saw only part of it, so records match if their revision ranges overlap.
+        // The previous release records a reported failure as planned.
         (Some(What::FailOver(a)), Some(What::FailOver(b))) => {
-            (&a.from, a.planned) == (&b.from, b.planned)
+            a.from == b.from
+                && (a.planned == b.planned || a.first_revision == b.first_revision)
                 && a.first_revision <= b.last_revision
                 && b.first_revision <= a.last_revision
         }
@@ -92,7 +94,7 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
 }
 
 /// Returns a sort key for choosing among several nodes' records of one event. The lowest key wins.
-fn rank(event: &Event) -> [u64; 3] {
+fn rank(event: &Event) -> [u64; 4] {
     let [first, second] = match &event.what {
         Some(What::Election(election)) => {
             [election.leaderless_ms.is_none(), !election.measured_by_leader].map(u64::from)
@@ -101,7 +103,9 @@ fn rank(event: &Event) -> [u64; 3] {
         Some(What::TakeOver(taken)) => [taken.took_ms.is_none().into(), 0],
         Some(What::Joined(_) | What::Left(_) | What::Silent(_) | What::Back(_)) | None => [0, 0],
     };
-    [first, second, event.at_unix_ms]
+    // The previous release drops the fields that it does not know, also from the records that it passes on.
+    let lacks_fields = matches!(&event.what, Some(What::FailOver(it)) if it.first_source_id == 0);
+    [first, second, lacks_fields.into(), event.at_unix_ms]
 }
 
 /// Keeps at most [`KEPT_MAX`] events of each kind, in order. While a kind has too many, finds the namespace or node

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_machine::{Applied, Change, Fault, Reply, State, changesources, masters, values};
+use holdfast_proto::failure;
 use holdfast_proto::peer::event::What;
-use holdfast_proto::peer::{Event, FailOver, TakeOver};
+use holdfast_proto::peer::{Event, FailOver, Gap, TakeOver};
 
 use super::list::{self, KEPT_MAX};
 use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
@@ -17,6 +18,9 @@ use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
 /// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
+/// Maximum number of gaps in an event, which then take up to 3 KB. After that the last gap grows, so that a source may
+/// lack its failover, but never shows another's.
+pub(super) const GAPS_MAX: usize = 128;
 /// Maximum number of freed change sources to remember (about 8 MB). Enough for several of the largest masters.
 const FREED_MAX: usize = 65_536;
 /// A takeover in a master's status record becomes an event only if it is at most this old. The plug-in stores a
@@ -31,6 +35,8 @@ pub(super) struct Moves {
     /// The latest events, least recently changed first. Holds at most [`KEPT_MAX`] events of each kind.
     latest: Vec<Event>,
     has_news: bool,
+    /// The revision of the latest grant of any change source.
+    granted: u64,
 }
 
 /// Which master lost some change sources, when, and whether they were released on purpose.
@@ -68,21 +74,19 @@ impl Moves {
                 let Some(holdfast_machine::Event::ChangeSource(source)) = change.event()? else {
                     continue;
                 };
-                let key = (source.namespace, source.id);
+                let key = (source.namespace.clone(), source.id);
                 if source.owner.is_none() {
                     let loss = match &loss {
                         Some(loss) => loss,
-                        None => {
-                            let is_planned = is_planned(applied, change.revision);
-                            &*loss.insert(Loss::of(&master, is_planned, state, wall_ms)?)
-                        }
+                        None => &*loss.insert(Loss::of(&master, step, applied, state, wall_ms)?),
                     };
                     self.free(key, Arc::clone(loss));
-                } else if let Some(loss) = self.freed.remove(&key)
-                    && loss.master != master.name
-                {
-                    self.grant(&loss, &master, source.name, change.revision, wall_ms);
+                    continue;
                 }
+                if let Some(loss) = self.freed.remove(&key).filter(|it| it.master != master.name) {
+                    self.grant(&loss, &master, source, change.revision, wall_ms);
+                }
+                self.granted = change.revision;
             }
         }
         Ok(())
@@ -123,7 +127,14 @@ impl Moves {
         self.freed.insert(source, loss);
     }
 
-    fn grant(&mut self, loss: &Loss, to: &masters::Event, name: String, revision: u64, at: u64) {
+    fn grant(
+        &mut self,
+        loss: &Loss,
+        to: &masters::Event,
+        source: changesources::Event,
+        revision: u64,
+        at: u64,
+    ) {
         let continues = |event: &Event| {
             matches!(&event.what, Some(What::FailOver(moved))
                 if moved.from == loss.master && moved.planned == loss.is_planned)
@@ -136,8 +147,10 @@ impl Moves {
                 let begun = FailOver {
                     from: loss.master.clone(),
                     planned: loss.is_planned,
-                    first_source: name,
+                    first_source: source.name,
+                    first_source_id: source.id,
                     first_revision: revision,
+                    last_revision: revision,
                     ..FailOver::default()
                 };
                 let what = Some(What::FailOver(begun));
@@ -145,6 +158,11 @@ impl Moves {
             }
         };
         if let Some(What::FailOver(moved)) = &mut event.what {
+            if self.granted > moved.last_revision {
+                let full = (moved.gaps.len() == GAPS_MAX).then(|| moved.gaps.pop()).flatten();
+                let after = full.map_or(moved.last_revision, |last| last.after);
+                moved.gaps.push(Gap { after, before: revision });
+            }
             (event.at_unix_ms, moved.last_revision) = (at, revision);
             moved.sources += 1;
             moved.took_ms = moved.took_ms.max(at.saturating_sub(loss.since_unix_ms));
@@ -159,21 +177,45 @@ impl Moves {
 }
 
 impl Loss {
+    /// `step` has the changes of the revision that freed the change sources.
     fn of(
         master: &masters::Event,
-        is_planned: bool,
+        step: &[Change],
+        applied: &Applied,
         state: &State,
         wall_ms: u64,
     ) -> Result<Arc<Loss>, Fault> {
+        let is_released = is_released(applied, step[0].revision);
         let renewed_ms =
-            if is_planned { None } else { last_renewal_ms(state, &master.namespace, master.id)? };
-        let since_unix_ms = renewed_ms.unwrap_or(wall_ms);
-        Ok(Arc::new(Loss { master: master.name.clone(), is_planned, since_unix_ms }))
+            if is_released { None } else { last_renewal_ms(state, &master.namespace, master.id)? };
+        let failed_ms = idle_ms(step)?.map(|idle_ms| wall_ms.saturating_sub(idle_ms));
+        Ok(Arc::new(Loss {
+            master: master.name.clone(),
+            is_planned: is_released && failed_ms.is_none(),
+            since_unix_ms: failed_ms.into_iter().chain(renewed_ms).min().unwrap_or(wall_ms),
+        }))
     }
 }
 
-/// Whether a request released the change sources at `revision` on purpose, as opposed to a lease expiring.
-fn is_planned(applied: &Applied, revision: u64) -> bool {
+/// For how long nobody had worked, if a step ends the lease of a master that has reported a [`failure`].
+fn idle_ms(step: &[Change]) -> Result<Option<u64>, Fault> {
+    let mut longest = None;
+    for change in step.iter().filter(|change| change.value.is_none()) {
+        if let Some(holdfast_machine::Event::Lock(lock)) = change.event()? {
+            longest = longest.max(failure::idle_ms(&lock.name));
+        }
+    }
+    Ok(longest)
+}
+
+/// Whether the grant with this fencing token is part of a failover. A token is the revision of its grant.
+pub(crate) fn has_granted(moved: &FailOver, token: u64) -> bool {
+    (moved.first_revision..=moved.last_revision).contains(&token)
+        && !moved.gaps.iter().any(|gap| gap.after < token && token < gap.before)
+}
+
+/// Whether a request released the change sources at `revision`, as opposed to a lease expiring.
+fn is_released(applied: &Applied, revision: u64) -> bool {
     use changesources::Reply::{Released, Unset};
     use masters::Reply::{Changed, Closed};
     // Use the first response with this revision. Any later ones belong to requests that changed nothing.

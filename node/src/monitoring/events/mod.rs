@@ -18,6 +18,7 @@ use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, Presence};
 
 use crate::runtime::locked;
+pub(crate) use masters::has_granted;
 
 /// The events that one node knows.
 #[derive(Default)]

@@ -1,13 +1,17 @@
 //! Tests the events that log entries produce, and merging the event lists of several nodes.
 // guarantee: status-without-quorum
 
+use std::time::Duration;
+
 use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, sessions, values,
+    Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, level, locks,
+    sessions, values,
 };
+use holdfast_proto::failure;
 use holdfast_proto::peer::{Election, FailOver, TakeOver};
 
 use super::list::{EVENT_BYTES_MAX, KEPT_MAX};
-use super::masters::{HEIRS_MAX, PAUSE_MS_MAX};
+use super::masters::{GAPS_MAX, HEIRS_MAX, PAUSE_MS_MAX};
 use super::*;
 use crate::monitoring::plugin::{MASTER_CLASS, STATUS_KEY};
 
@@ -194,6 +198,60 @@ fn commands_hand_over_and_a_new_start_is_a_failure() {
         "30400: c lost 1 to a in 400",
     ];
     assert_eq!(log.told(), expected);
+}
+
+#[test]
+fn a_master_that_reports_a_failure_fails_over_from_its_last_sign_of_work() {
+    let mut log = Log::new();
+    for level in level::FIRST + 1..=level::WEIGHTS {
+        log.append(vec![Request::raise(level, 0)]);
+    }
+    let [a, b, c] = ["a", "b", "c"].map(|name| log.master(name, LONG_MS));
+    log.source("one", &[a, b, c]);
+    log.now_ms = 70_000;
+    for (lease, name) in [(a, failure::lock_name(a, Duration::from_secs(60))), (b, "1/2".into())] {
+        log.run(Command::Locks(locks::Command::Ask {
+            namespace: namespace(),
+            name,
+            want: locks::Want::Slots(locks::Slots::Count(1)),
+            lease,
+            waits: false,
+            first_lease: 0,
+            requester: None,
+        }));
+        let close =
+            holdfast_machine::masters::Command::CloseLease { namespace: namespace(), lease };
+        log.run(Command::Masters(close));
+        log.now_ms += 1;
+    }
+    assert_eq!(log.told(), ["70000: a lost 1 to b in 60000", "70001: b gave 1 to c in 0"]);
+
+    let (ours, mut old) = (log.events.all().0, log.events.all().0);
+    for event in &mut old {
+        let Some(What::FailOver(moved)) = &mut event.what else { panic!("{event:?}") };
+        (moved.planned, moved.took_ms, moved.first_source_id) = (true, 0, 0);
+    }
+    let merged = [(&old, &ours), (&ours, &old)].map(|(a, b)| list::merged(a, b.clone()));
+    assert_eq!(merged, [ours.clone(), ours], "the previous release's records count for less");
+}
+
+#[test]
+fn a_grant_in_the_midst_of_a_failover_is_no_part_of_it() {
+    let mut log = Log::new();
+    let (x, y) = (log.master("x", SHORT_MS), log.master("y", LONG_MS));
+    let names = || (0..GAPS_MAX + 2).map(|nth| nth.to_string());
+    names().for_each(|name| _ = log.source(&name, &[x]));
+    log.tick(SHORT_MS);
+    let mut claim = |name: &str| {
+        log.source(name, &[y]);
+        log.state.header().revision
+    };
+    let fences = Vec::from_iter(names().map(|it| [claim(&it), claim(&format!("new {it}"))]));
+    let Some(What::FailOver(moved)) = &log.events.all().0[0].what else { panic!("no failover") };
+    assert_eq!(moved.gaps.len(), GAPS_MAX);
+    for (nth, pair) in fences.into_iter().enumerate() {
+        assert_eq!(pair.map(|fence| has_granted(moved, fence)), [nth != GAPS_MAX, false], "{nth}");
+    }
 }
 
 #[test]

@@ -11,10 +11,12 @@ use holdfast_proto::secrets::sha256;
 
 use super::events::{self, Line, Part};
 use super::health::{Health, LinkCell};
-use super::lists::{Lists, Namespaces};
+use super::lists::Lists;
+use super::namespaces::Namespaces;
 use super::query::Query;
 use super::sizes::Sizes;
 use super::text::{Clock, Shown as _};
+use crate::monitoring::diagnosis::Level;
 
 const STYLE: &str = include_str!("templates/page.css");
 const SCRIPT: &str = include_str!("templates/page.js");
@@ -34,7 +36,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 #[template(path = "status.html")]
 pub(super) struct Status<'a> {
     pub(super) health: Health,
-    pub(super) namespaces: Namespaces,
+    pub(super) namespaces: Namespaces<'a>,
     /// `None` if the caller may not list the chosen namespace.
     pub(super) lists: Option<Lists<'a>>,
     pub(super) sizes: Sizes,
@@ -57,13 +59,16 @@ impl Status<'_> {
         self.health.at
     }
 
-    fn has_alarms(&self) -> bool {
-        !self.health.findings.is_empty()
-            || !self.sizes.withheld.is_empty()
-            || self
-                .lists
-                .iter()
-                .any(|it| !it.warnings.is_empty() || it.overdue_count > 0 || it.skipped.is_some())
+    /// The heading of the findings, which is that of the worst one; `None` if there is none.
+    fn findings_title(&self) -> Option<&'static str> {
+        let levels = self.health.findings.iter().map(|finding| finding.level);
+        let of_lists = self.lists.as_ref().and_then(Lists::worst);
+        let of_sizes = self.sizes.withheld.first().map(|_| Level::Note);
+        Some(match levels.chain(of_lists).chain(of_sizes).min()? {
+            Level::Problem => "Alarms",
+            Level::Warning => "Warnings",
+            Level::Note => "Notes",
+        })
     }
 
     fn newest_events(&self) -> &[Line] {

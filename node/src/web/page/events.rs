@@ -8,6 +8,7 @@ use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
 
 use super::inventory::Source;
 use super::text::{Clock, Shown as _};
+use crate::monitoring::events::has_granted;
 use crate::monitoring::words::{ago, fine, human, node_name};
 
 /// How many of the newest events are visible at first. The viewer must click to expand the rest.
@@ -50,7 +51,7 @@ pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> 
 }
 
 /// Finds a source in the events of its namespace, which come newest first. An event names only its first source. The
-/// others are known by their fences, which are the revisions of their grants.
+/// others are known by their fences.
 pub(super) fn last_failover(
     events: &[&Event],
     source: &Source,
@@ -58,15 +59,8 @@ pub(super) fn last_failover(
 ) -> Option<LastFailover> {
     events.iter().find_map(|event| {
         let Some(What::FailOver(moved)) = &event.what else { return None };
-        let is_granted = source
-            .fence
-            .is_some_and(|it| (moved.first_revision..=moved.last_revision).contains(&it))
-            && source
-                .report
-                .master
-                .as_ref()
-                .is_some_and(|it| moved.to_others || moved.to.contains(it));
-        (is_granted || moved.first_source == source.report.name).then(|| LastFailover {
+        let is_granted = source.fence.is_some_and(|fence| has_granted(moved, fence));
+        (is_granted || source.id == Some(moved.first_source_id)).then(|| LastFailover {
             ago: ago(event.at_unix_ms, now),
             from: moved.from.clone(),
             details: format!(
@@ -115,7 +109,7 @@ fn moved(event: &FailOver) -> Vec<Part> {
     parts.extend(event.to_others.then(|| text(" and others")));
     parts.push(Text(match event.planned {
         true => format!(" in {}", took(event.took_ms)),
-        false => after_renewal(event.took_ms),
+        false => format!(", {} after the old owner's last sign of work", took(event.took_ms)),
     }));
     parts
 }

@@ -13,6 +13,7 @@ use crate::monitoring::words::{ago, can_fail, fine, human, node_name, role, size
 use crate::raft::types;
 
 /// The data from which the health section of the status page is rendered.
+#[derive(Clone)]
 pub(super) struct Facts {
     pub(super) own: u64,
     pub(super) cluster_id: String,
@@ -97,7 +98,7 @@ impl Health {
             at: Clock(facts.now_ms),
             own: node_name(facts.own),
             cluster_id: facts.cluster_id.clone(),
-            headline: Headline::new(&cluster, facts.own),
+            headline: Headline::new(&cluster, facts.own, voters.0),
             leader: cluster.leader.map(node_name),
             term: facts.health.term,
             voters: format!("{} of {}", voters.0, voters.1),
@@ -110,7 +111,8 @@ impl Health {
 }
 
 impl Headline {
-    fn new(cluster: &Cluster, own: u64) -> Headline {
+    /// `healthy` is the number of voters that the card counts.
+    fn new(cluster: &Cluster, own: u64, healthy: usize) -> Headline {
         let (tone, word, was) = match cluster.verdict {
             Verdict::Healthy => ("good", "Healthy", "was healthy"),
             Verdict::Degraded => ("warn", "Degraded", "was degraded"),
@@ -123,6 +125,10 @@ impl Headline {
             Verdict::Degraded => match cluster.refusal() {
                 Some(refusal) => {
                     (format!("{refusal} {spare}"), Some(cluster.troubles() + "."), None)
+                }
+                // The leader has a quorum, but calls wait at nodes that are not ready, as just after an election.
+                None if healthy < cluster.quorum() => {
+                    (spare, Some(cluster.troubles() + ". Writes may stall."), None)
                 }
                 None => (spare, Some(cluster.troubles() + ". Writes work."), None),
             },
@@ -211,10 +217,10 @@ fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
     })
 }
 
-impl Finding {
+impl Level {
     /// The CSS class that sets the colour and shape.
-    pub(super) const fn tone(&self) -> &'static str {
-        match self.level {
+    pub(super) const fn tone(self) -> &'static str {
+        match self {
             Level::Problem => "bad",
             Level::Warning => "warn",
             Level::Note => "plain",

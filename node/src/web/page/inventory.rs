@@ -24,19 +24,22 @@ const NAMESPACES_MAX: usize = 1000;
 /// Maximum number of lock holders named in one table row of the page. The same limit applies to waiters.
 pub(super) const PARTIES_MAX: usize = 5;
 
-/// The cached inventories by namespace, each with its expiry time.
+/// The cached inventories by namespace, each with the time that reading it took.
 #[derive(Default)]
-pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Instant)>);
+pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Duration)>);
 
 pub(super) struct Inventory {
     pub(super) namespace: String,
     pub(super) read_at: Instant,
     pub(super) sites: Vec<Site>,
     pub(super) warnings: Vec<Warning>,
-    /// Masters with a lease come first, then those that are down.
+    /// Masters with a lease come first, then those that are down. The inactive ones that own nothing come last.
     pub(super) masters: Vec<(masters::Master, MasterReport)>,
     /// Unowned sources come first, then those with an overdue poll.
     pub(super) sources: Vec<Source>,
+    /// How many change sources have an owner. `needed` is the number of those that need one.
+    pub(super) owned: usize,
+    pub(super) needed: usize,
     /// Locks without a holder come first, and the rest are sorted by queue length.
     pub(super) locks: Vec<Lock>,
 }
@@ -44,6 +47,8 @@ pub(super) struct Inventory {
 /// A change source. Used both for Buildbot masters that share one database and for those with separate databases.
 pub(super) struct Source {
     pub(super) report: SourceReport,
+    /// `None` unless the cluster records the source's owner.
+    pub(super) id: Option<i64>,
     pub(super) fence: Option<u64>,
     pub(super) group: Option<String>,
     /// The first masters that wait for this source. `waiting` is the total number of waiters.
@@ -68,16 +73,32 @@ pub(super) struct Lock {
 }
 
 impl Inventories {
-    pub(super) fn get(&mut self, state: &State, namespace: &str) -> Result<Arc<Inventory>, Fault> {
+    /// The inventories of these namespaces. They are as old as the time to read them all allows, so the number of
+    /// namespaces does not raise the load.
+    pub(super) fn get(
+        &mut self,
+        state: &State,
+        namespaces: &[&str],
+    ) -> Result<Vec<Arc<Inventory>>, Fault> {
+        self.0.retain(|_, (inventory, _)| inventory.read_at.elapsed() < KEPT_MAX);
+        let took: Duration = namespaces.iter().filter_map(|it| Some(self.0.get(*it)?.1)).sum();
         let now = runtime::now();
-        self.0.retain(|_, (_, until)| now < *until);
-        if let Some((inventory, _)) = self.0.get(namespace) {
-            return Ok(Arc::clone(inventory));
-        }
-        let inventory = Arc::new(Inventory::read(state, namespace)?);
-        let until = runtime::now() + KEPT_MAX.min(now.elapsed() * KEPT_FACTOR);
-        self.0.insert(namespace.to_owned(), (Arc::clone(&inventory), until));
-        Ok(inventory)
+        let get = |namespace: &&str| {
+            if let Some((inventory, _)) = self.0.get(*namespace)
+                && now < inventory.read_at + took * KEPT_FACTOR
+            {
+                return Ok(Arc::clone(inventory));
+            }
+            let inventory = Arc::new(Inventory::read(state, namespace)?);
+            let entry = (Arc::clone(&inventory), inventory.read_at.elapsed());
+            // A viewer can ask for any number of namespaces that do not exist.
+            match inventory.is_empty() {
+                true => self.0.remove(*namespace),
+                false => self.0.insert((*namespace).to_owned(), entry),
+            };
+            Ok(inventory)
+        };
+        namespaces.iter().map(get).collect()
     }
 }
 
@@ -96,7 +117,16 @@ pub(super) fn is_down(sites: &[Site], master: &String) -> bool {
 }
 
 impl Inventory {
-    pub(super) fn read(state: &State, namespace: &str) -> Result<Inventory, Fault> {
+    /// How many change sources need an owner and have none.
+    pub(super) const fn unowned(&self) -> usize {
+        self.needed - self.owned
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.masters.is_empty() && self.sources.is_empty() && self.locks.is_empty()
+    }
+
+    fn read(state: &State, namespace: &str) -> Result<Inventory, Fault> {
         let (read_at, reader) = (runtime::now(), Reader { state, namespace });
         let masters = masters::list(state, namespace)?;
         let reports = masters.iter().map(|master| stored::report(state, namespace, master));
@@ -107,9 +137,11 @@ impl Inventory {
         sources.sort_by_key(|Source { report, .. }| {
             (!site::lacks_owner(&sites, report), report.overdue_since_unix_ms().is_none())
         });
+        let (owned, needed) = site::count_sources(&sites, sources.iter().map(|it| &it.report));
         let mut masters: Vec<_> = masters.into_iter().zip(reports).collect();
         masters.sort_by_cached_key(|(it, _)| {
-            (it.lease.is_none(), !is_down(&sites, &it.name), !it.active, it.name.clone())
+            let is_inactive = !it.active && it.claims == 0;
+            (it.lease.is_none(), !is_down(&sites, &it.name), is_inactive, it.name.clone())
         });
         let mut locks = reader.locks()?;
         locks.sort_by_key(|lock| (lock.holding > 0, Reverse(lock.waiting)));
@@ -120,6 +152,8 @@ impl Inventory {
             warnings,
             masters,
             sources,
+            owned,
+            needed,
             locks,
         })
     }
@@ -147,6 +181,7 @@ impl Reader<'_> {
             let owner = record.and_then(|it| by_lease.get(&it.claimant.as_ref()?.lease?));
             let group = record.and_then(|record| record.group.clone());
             Ok(Source {
+                id: record.map(|record| record.id),
                 fence: record.and_then(|record| Some(record.claimant.as_ref()?.token)),
                 waiters: waiters.take(PARTIES_MAX).cloned().collect(),
                 waiting: leases.len(),

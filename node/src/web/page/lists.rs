@@ -1,6 +1,5 @@
 //! The rows shown for a namespace: one page each of its masters, change sources and locks.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_machine::locks::{self, CAPACITY_MAX, Party, Slots};
@@ -10,44 +9,30 @@ use holdfast_proto::peer::Event;
 use super::events::{self, LastFailover};
 use super::inventory::{Inventory, Lock, PARTIES_MAX, Source, is_down};
 use super::query::{List, Paged, Query};
-use crate::grpc::call::NAMESPACE_DEFAULT;
+use crate::monitoring::diagnosis::Level;
 use crate::monitoring::plugin::site::{self, Site};
 use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX};
 use crate::monitoring::plugin::{self, Layout, MasterReport, Role, Skipped, Takeover, Warning};
 use crate::monitoring::words::{ago, human};
 
-/// Maximum number of namespaces shown as links. Any others can be typed in.
-pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
-/// Maximum number of search words used. The limit exists because each word is looked up in every row.
-pub(super) const SEARCH_WORDS_MAX: usize = 8;
 /// If the cached lists are older than this (one refresh interval), the page shows their age.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
-/// The state of a master that has stopped, and that no site misses.
+/// The state of a master that has stopped, owns nothing, and that no site misses.
 const INACTIVE: &str = "inactive";
-
-/// The page's namespace selector: the namespace being viewed, and links to choose another.
-pub(super) struct Namespaces {
-    pub(super) chosen: String,
-    /// Pairs of a namespace's name and the URL that shows it.
-    pub(super) links: Vec<(String, String)>,
-    pub(super) has_more: bool,
-}
 
 pub(super) struct Lists<'a> {
     pub(super) masters: Paged<MasterRow<'a>>,
     pub(super) sources: Paged<SourceRow<'a>>,
     pub(super) locks: Paged<LockRow<'a>>,
-    pub(super) masters_alive: usize,
     /// How many change sources have an owner, for example "13 of 14".
     pub(super) owned: String,
-    pub(super) has_unowned: bool,
     pub(super) has_sources: bool,
     pub(super) has_locks: bool,
     /// Whether any row has data for this optional table column. Likewise for the next two fields.
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
-    pub(super) warnings: Vec<(&'a Warning, Names<'a>)>,
+    pub(super) warnings: Vec<(&'a Warning, Level, Names<'a>)>,
     /// The oldest overdue polls. `overdue_count` is the number of all overdue polls.
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
@@ -111,37 +96,6 @@ pub(super) struct PartyRow<'a> {
     pub(super) details: String,
 }
 
-impl Namespaces {
-    /// Builds the namespace selector. `used` has three lists: the namespaces with masters, with change sources, and
-    /// with locks. `granted` lists the namespaces that the viewer's credential gives access to.
-    ///
-    /// If the query has no namespace, one is chosen from the first non-empty list. So a namespace with masters takes
-    /// precedence over a namespace with only a short-lived lock.
-    pub(super) fn new(used: &[Vec<String>], granted: &[String], query: &Query) -> Namespaces {
-        let lists = || used.iter().map(Vec::as_slice).chain([granted]);
-        let asked = Some(&query.namespace).filter(|name| !name.is_empty());
-        let chosen = asked.or_else(|| {
-            let names = lists().find(|names| !names.is_empty())?;
-            names.iter().find(|name| *name == NAMESPACE_DEFAULT).or(names.first())
-        });
-        let chosen = chosen.map_or(NAMESPACE_DEFAULT, String::as_str).to_owned();
-        let all: BTreeSet<&String> = lists().flatten().collect();
-        let mut shown: BTreeSet<&String> = all.iter().copied().take(NAMESPACE_LINKS_MAX).collect();
-        shown.insert(&chosen);
-        let links = shown.into_iter().map(|name| (name.clone(), Query::namespace_link(name)));
-        Namespaces { links: links.collect(), has_more: all.len() > NAMESPACE_LINKS_MAX, chosen }
-    }
-
-    /// Whether to show namespaces at all. False for a site that uses only the default namespace.
-    pub(super) fn matter(&self) -> bool {
-        self.links.len() > 1 || self.chosen != NAMESPACE_DEFAULT
-    }
-
-    pub(super) fn is_chosen(&self, name: &str) -> bool {
-        self.chosen == name
-    }
-}
-
 impl<'a> Lists<'a> {
     /// Filters and paginates `inventory` as `query` asks. `now` is the wall clock, as the time since 1970.
     pub(super) fn new(
@@ -150,17 +104,15 @@ impl<'a> Lists<'a> {
         query: &Query,
         now: Duration,
     ) -> Lists<'a> {
-        let Inventory { namespace, read_at, sites, warnings, masters, sources, locks } = inventory;
+        let Inventory { namespace, read_at, sites, warnings, masters, sources, locks, .. } =
+            inventory;
         let events = Vec::from_iter(events.iter().filter(|it| it.namespace == *namespace));
-        let search = query.search.to_lowercase();
-        let wanted: Vec<&str> = search.split_whitespace().take(SEARCH_WORDS_MAX).collect();
-        let is_found = |words: &str| wanted.iter().all(|word| words.contains(word));
+        let is_found = query.matcher();
         let is_shown = |source: &&Source| {
             let owner = source.report.master.as_ref();
             is_found(&source.words) && (query.owner.is_empty() || owner == Some(&query.owner))
         };
         let found_locks = locks.iter().filter(|lock| is_found(&lock.words));
-        let (owned, needed) = site::count_sources(sites, sources.iter().map(|it| &it.report));
         let overdue = text::overdue(sources.iter().map(|source| &source.report), now);
         Lists {
             masters: query.page(List::Masters, masters.iter(), |(master, report)| {
@@ -170,9 +122,7 @@ impl<'a> Lists<'a> {
                 SourceRow::new(it, sites, &events, now)
             }),
             locks: query.page(List::Locks, found_locks, |lock| LockRow::new(lock, now)),
-            masters_alive: masters.iter().filter(|(master, _)| master.lease.is_some()).count(),
-            owned: format!("{} of {}", grouped(owned), grouped(needed)),
-            has_unowned: owned < needed,
+            owned: format!("{} of {}", grouped(inventory.owned), grouped(inventory.needed)),
             has_sources: !sources.is_empty(),
             has_locks: !locks.is_empty(),
             has_layouts: masters.iter().any(|(_, report)| report.has_status()),
@@ -180,7 +130,7 @@ impl<'a> Lists<'a> {
             has_fences: sources.iter().any(|source| source.fence.is_some()),
             warnings: warnings
                 .iter()
-                .map(|it| (it, Names::new(&it.names, it.names.len())))
+                .map(|it| (it, level(it), Names::new(&it.names, it.names.len())))
                 .collect(),
             overdue_count: overdue.len(),
             overdue: overdue.into_iter().take(WARNINGS_MAX).collect(),
@@ -191,6 +141,13 @@ impl<'a> Lists<'a> {
         }
     }
 
+    /// The severity of the worst entry that the namespace adds to the findings.
+    pub(super) fn worst(&self) -> Option<Level> {
+        let has_others = self.overdue_count > 0 || self.skipped.is_some();
+        let levels = self.warnings.iter().map(|(_, level, _)| *level);
+        levels.chain(has_others.then_some(Level::Warning)).min()
+    }
+
     pub(super) fn has_failovers(&self) -> bool {
         self.sources.rows.iter().any(|row| row.failover.is_some())
     }
@@ -199,6 +156,10 @@ impl<'a> Lists<'a> {
     pub(super) fn split_masters(&self) -> (&[MasterRow<'a>], &[MasterRow<'a>]) {
         self.masters.rows.split_at(self.masters.rows.partition_point(|row| row.state != INACTIVE))
     }
+}
+
+fn level(warning: &Warning) -> Level {
+    if warning.check == "no-master" { Level::Problem } else { Level::Warning }
 }
 
 impl<'a> MasterRow<'a> {
@@ -217,6 +178,7 @@ impl<'a> MasterRow<'a> {
             },
             (None, _) if is_down(sites, &master.name) => ("down", "bad"),
             (None, true) => ("active", "plain"),
+            (None, false) if master.claims > 0 => ("no lease", "warn"),
             (None, false) => (INACTIVE, "off"),
         };
         let lease = match (master.lease, master.last_active_ms) {

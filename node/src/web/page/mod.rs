@@ -1,8 +1,8 @@
 //! The status page: one read-only HTML document at `/`, with inline style and script.
 //!
-//! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`, `lists`,
-//! `sizes` and `events` prepare their parts of the page, and `templates/` has the markup. The script refreshes by
-//! refetching the same document.
+//! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`,
+//! `namespaces`, `lists`, `sizes` and `events` prepare their parts of the page, and `templates/` has the markup. The
+//! script refreshes by refetching the same document.
 //!
 //! Invariants:
 //! - No step waits for a quorum, another node or a disk.
@@ -14,12 +14,14 @@ mod events;
 mod health;
 mod inventory;
 mod lists;
+mod namespaces;
 mod query;
 mod sizes;
 #[cfg(test)]
 mod tests;
 mod text;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use holdfast_machine::{Fault, backups};
+use holdfast_proto::peer::Event;
 use holdfast_proto::v1;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
@@ -42,9 +45,13 @@ use crate::store::Network;
 use document::{Notice, Status};
 use health::{Facts, Health};
 use inventory::Inventories;
-use lists::{Lists, Namespaces};
+use lists::Lists;
+use namespaces::Namespaces;
 use query::Query;
 use sizes::Sizes;
+
+/// The header of the status page that has its verdict, as the name of a [`v1::Verdict`]. `holdfast ui` reads it.
+pub const VERDICT_HEADER: &str = "holdfast-verdict";
 
 /// Returns the route that serves the status page once the node is running.
 pub(crate) fn routes(node: &Arc<Node>) -> Router {
@@ -96,7 +103,7 @@ async fn show(
     }
     let mut inventories = inventories.lock_owned().await;
     runtime::blocking(move || {
-        viewer.render(&mut inventories, &query).unwrap_or_else(|fault| {
+        viewer.render(&mut inventories, query).unwrap_or_else(|fault| {
             viewer.node.stop_for(format!("read the state: {fault}"));
             let text = "the state is damaged; this node is stopping\n";
             (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
@@ -111,38 +118,27 @@ struct Viewer {
     caller: Option<Arc<Caller>>,
 }
 
-impl Viewer {
-    fn render(&self, inventories: &mut Inventories, query: &Query) -> Result<Response, Fault> {
-        let node = &self.node;
-        let state = node.applied.state();
-        let mut used = inventory::namespaces(&state)?;
-        used.iter_mut().for_each(|names| names.retain(|name| self.may_list(name)));
-        let credential = self.caller.as_deref().and_then(Caller::credential);
-        let granted = credential.map_or(&[][..], |credential| &credential.namespaces);
-        let namespaces = Namespaces::new(&used, granted, query);
-        let is_allowed = self.may_list(&namespaces.chosen);
-        let inventory = is_allowed.then(|| inventories.get(&state, &namespaces.chosen));
-        let inventory = inventory.transpose()?;
-        let sizes = Sizes::read(&state, |name| self.may_list(name))?;
+/// A node's data, and which of it a viewer may see.
+struct Sight<'a> {
+    state: &'a holdfast_machine::State,
+    events: Vec<Event>,
+    /// The namespaces that the viewer's credential names.
+    granted: &'a [String],
+    may_list: &'a dyn Fn(&str) -> bool,
+}
 
-        // Read the health data last, so that it is still fresh after the slow read of a large inventory.
-        let facts = facts(node, backups::last_wall_ms(&state)?);
-        let now = Duration::from_millis(facts.now_ms);
-        let mut events = node.recent_events();
-        events.retain(|event| event.namespace.is_empty() || self.may_list(&event.namespace));
-        let page = Status {
-            health: Health::new(&facts),
-            lists: inventory.as_deref().map(|it| Lists::new(it, &events, query, now)),
-            events: events::lines(&events, &namespaces.chosen, now),
-            sizes,
-            namespaces,
-            query,
+impl Viewer {
+    fn render(&self, inventories: &mut Inventories, query: Query) -> Result<Response, Fault> {
+        let state = self.node.applied.state();
+        let credential = self.caller.as_deref().and_then(Caller::credential);
+        let sight = Sight {
+            state: &state,
+            events: self.node.recent_events(),
+            granted: credential.map_or(&[][..], |credential| &credential.namespaces),
+            may_list: &|name| self.may_list(name),
         };
-        let is_refused = !is_allowed && !query.namespace.is_empty();
-        Ok(document::response(
-            if is_refused { StatusCode::FORBIDDEN } else { StatusCode::OK },
-            &page,
-        ))
+        let backup_unix_ms = backups::last_wall_ms(&state)?;
+        sight.render(inventories, query, || facts(&self.node, backup_unix_ms))
     }
 
     /// Whether the caller may see a namespace. It must be allowed to make all gRPC calls that return the same data.
@@ -155,6 +151,48 @@ impl Viewer {
             ))&&+};
         }
         may!(ListMastersRequest, ListChangeSourcesRequest, ListLocksRequest, GetStateRequest)
+    }
+}
+
+impl Sight<'_> {
+    fn render(
+        self,
+        inventories: &mut Inventories,
+        mut query: Query,
+        facts: impl FnOnce() -> Facts,
+    ) -> Result<Response, Fault> {
+        let Sight { state, mut events, granted, may_list } = self;
+        let mut used = Vec::from(inventory::namespaces(state)?);
+        used.push(granted.to_vec());
+        used.iter_mut().for_each(|names| names.retain(|name| may_list(name)));
+        let is_asked = !query.namespace.is_empty();
+        if !is_asked {
+            query.namespace = namespaces::first(&used).to_owned();
+        }
+        let chosen = query.namespace.as_str();
+        let is_allowed = may_list(chosen);
+        let others = used.iter().flatten().map(String::as_str).filter(|name| *name != chosen);
+        let others = Vec::from_iter(BTreeSet::from_iter(others));
+        // The chosen namespace is read by itself, so that a large one beside it does not make its lists old.
+        let mut visible = inventories.get(state, is_allowed.then_some(chosen).as_slice())?;
+        visible.extend(inventories.get(state, &others)?);
+        let sizes = Sizes::read(state, may_list)?;
+
+        // Read the health data last, so that it is still fresh after the slow read of a large inventory.
+        let facts = facts();
+        let now = Duration::from_millis(facts.now_ms);
+        events.retain(|event| event.namespace.is_empty() || may_list(&event.namespace));
+        let page = Status {
+            health: Health::new(&facts),
+            lists: is_allowed.then(|| Lists::new(&visible[0], &events, &query, now)),
+            events: events::lines(&events, chosen, now),
+            sizes,
+            namespaces: Namespaces::new(&visible, &query),
+            query: &query,
+        };
+        let status = if is_asked && !is_allowed { StatusCode::FORBIDDEN } else { StatusCode::OK };
+        let verdict = [(VERDICT_HEADER, facts.health.verdict().as_str_name())];
+        Ok((verdict, document::response(status, &page)).into_response())
     }
 }
 

@@ -4,6 +4,8 @@ use holdfast_machine::grouped;
 
 /// Maximum rows per page of a list. The number is small, so that the sections below the list are easy to find.
 pub(super) const ROWS_MAX: usize = 25;
+/// Maximum number of search words used. The limit exists because each word is looked up in every row.
+pub(super) const SEARCH_WORDS_MAX: usize = 8;
 
 /// One of the paginated tables on the status page.
 #[derive(Clone, Copy)]
@@ -44,7 +46,7 @@ impl List {
     const ALL: [List; 3] = [List::Masters, List::Sources, List::Locks];
 
     /// The name of the list's query parameter, which is also the id of the list's section.
-    const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
             List::Masters => "masters",
             List::Sources => "sources",
@@ -72,9 +74,17 @@ impl Query {
         query
     }
 
-    /// Returns the URL that shows `namespace` without any filter.
-    pub(super) fn namespace_link(namespace: &str) -> String {
-        Query { namespace: namespace.to_owned(), ..Query::default() }.link("namespaces")
+    /// Returns a function that tells whether a row's searchable text matches the search.
+    pub(super) fn matcher(&self) -> impl Fn(&str) -> bool + use<> {
+        let words = self.search.split_whitespace().take(SEARCH_WORDS_MAX);
+        let wanted: Vec<String> = words.map(str::to_lowercase).collect();
+        move |text| wanted.iter().all(|word| text.contains(word.as_str()))
+    }
+
+    /// The link to a section of another namespace, with the same search.
+    pub(super) fn namespace_link(&self, namespace: &str, section: &str) -> String {
+        let (namespace, search) = (namespace.to_owned(), self.search.clone());
+        Query { namespace, search, ..Query::default() }.link(section)
     }
 
     /// The link to the change sources of one master.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use askama::Template as _;
+use futures::FutureExt as _;
 use holdfast_machine::locks::{self, Requester, Slots, Want};
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, State, changesources, level,
@@ -10,16 +10,16 @@ use holdfast_machine::{
 };
 use holdfast_proto::peer::{Event, FailOver, event::What};
 use holdfast_proto::v1::{
-    AlarmKind, ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Security, Verdict,
+    AlarmKind, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Security,
+    Verdict,
 };
 use serde_json::{Value, json};
 
-use super::document::Status;
-use super::events;
-use super::health::{Facts, Health};
-use super::inventory::{Inventory, PARTIES_MAX};
-use super::lists::{Lists, NAMESPACE_LINKS_MAX, Namespaces, SEARCH_WORDS_MAX};
-use super::query::{Query, ROWS_MAX};
+use super::Sight;
+use super::health::Facts;
+use super::inventory::{Inventories, PARTIES_MAX};
+use super::namespaces::{self, NAMESPACE_LINKS_MAX};
+use super::query::{Query, ROWS_MAX, SEARCH_WORDS_MAX};
 use super::sizes::Sizes;
 use super::text::{Clock, Shown as _};
 use crate::monitoring::plugin::{MASTER_CLASS, POLL_CLASS};
@@ -33,11 +33,12 @@ struct Site {
     state: State,
     session: Option<u64>,
     events: Vec<Event>,
+    /// The namespace that the next commands change.
+    namespace: String,
 }
 
-fn namespace() -> String {
-    "default".to_owned()
-}
+/// The namespace that the viewer may not see.
+const SECRET: &str = "secret";
 
 impl Site {
     fn new() -> Site {
@@ -71,7 +72,8 @@ impl Site {
             security: Security::Loopback,
             now_ms: NOW_MS,
         };
-        let mut site = Site { facts, state: State::new(), session: None, events: Vec::new() };
+        let (state, namespace) = (State::new(), "default".to_owned());
+        let mut site = Site { facts, state, session: None, events: Vec::new(), namespace };
         for level in level::FIRST + 1..=level::WEIGHTS {
             site.apply(Request::raise(level, 0).command);
         }
@@ -80,6 +82,10 @@ impl Site {
             panic!("no session")
         };
         Site { session: Some(session), ..site }
+    }
+
+    fn namespace(&self) -> String {
+        self.namespace.clone()
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -94,7 +100,7 @@ impl Site {
 
     /// Adds a master and returns its lease.
     fn master(&mut self, name: &str) -> u64 {
-        let (namespace, name) = (namespace(), name.to_owned());
+        let (namespace, name) = (self.namespace(), name.to_owned());
         let (instance, ttl_ms, grace_ms) = ([0; 32], 6_800, 0);
         let open = masters::Command::OpenLease { namespace, name, instance, ttl_ms, grace_ms };
         let Reply::Masters(masters::Reply::Lease { lease, .. }) =
@@ -107,7 +113,8 @@ impl Site {
 
     /// Adds a change source. The first lease owns the source, and the other leases wait for it.
     fn source(&mut self, name: &str, leases: &[u64]) {
-        let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
+        let find =
+            changesources::Command::FindId { namespace: self.namespace(), name: name.to_owned() };
         let Reply::ChangeSources(changesources::Reply::Id(changesource)) =
             self.apply(Command::ChangeSources(find))
         else {
@@ -115,18 +122,19 @@ impl Site {
         };
         for &lease in leases {
             let wait =
-                changesources::Command::Await { namespace: namespace(), changesource, lease };
+                changesources::Command::Await { namespace: self.namespace(), changesource, lease };
             self.apply(Command::ChangeSources(wait));
         }
     }
 
     fn ask_for_lock(&mut self, name: &str, label: &str) {
-        let open = locks::Command::OpenLease { namespace: namespace(), ttl_ms: 9_000, grace_ms: 0 };
+        let open =
+            locks::Command::OpenLease { namespace: self.namespace(), ttl_ms: 9_000, grace_ms: 0 };
         let Reply::Locks(locks::Reply::Lease { lease }) = self.apply(Command::Locks(open)) else {
             panic!("no lease")
         };
         self.apply(Command::Locks(locks::Command::Ask {
-            namespace: namespace(),
+            namespace: self.namespace(),
             name: name.to_owned(),
             want: Want::Slots(Slots::Count(1)),
             lease,
@@ -138,12 +146,12 @@ impl Site {
 
     fn store(&mut self, class: &str, name: &str, key: &str, value: &Value) {
         let (name, class_name) = (name.to_owned(), class.to_owned());
-        let find = values::Command::GetObjectId { namespace: namespace(), name, class_name };
+        let find = values::Command::GetObjectId { namespace: self.namespace(), name, class_name };
         let Reply::State(values::Reply::ObjectId(object)) = self.apply(Command::State(find)) else {
             panic!("no id")
         };
         self.apply(Command::State(values::Command::Create {
-            namespace: namespace(),
+            namespace: self.namespace(),
             object,
             name: key.to_owned(),
             value: value.to_string().into_bytes().into(),
@@ -169,18 +177,12 @@ impl Site {
 
     /// The markup of the page, without its style and script.
     fn html(&self, query: &str) -> String {
-        let query = Query::parse(query);
-        let namespaces = Namespaces::new(&[], &[], &query);
-        let inventory = Inventory::read(&self.state, &namespaces.chosen).unwrap();
-        let page = Status {
-            health: Health::new(&self.facts),
-            lists: Some(Lists::new(&inventory, &self.events, &query, NOW)),
-            events: events::lines(&self.events, &namespaces.chosen, NOW),
-            sizes: Sizes::read(&self.state, |_| true).unwrap(),
-            namespaces,
-            query: &query,
-        };
-        let html = page.render().unwrap();
+        let (state, events) = (&self.state, self.events.clone());
+        let sight = Sight { state, events, granted: &[], may_list: &|name| name != SECRET };
+        let page =
+            sight.render(&mut Inventories::default(), Query::parse(query), || self.facts.clone());
+        let body = axum::body::to_bytes(page.unwrap().into_body(), usize::MAX);
+        let html = String::from_utf8(body.now_or_never().unwrap().unwrap().into()).unwrap();
         html[html.find("<body>").unwrap()..html.find("<script").unwrap()].to_owned()
     }
 
@@ -200,20 +202,23 @@ impl Site {
 }
 
 #[test]
-fn a_claim_without_a_lease_is_marked() {
+fn a_claim_without_a_lease_is_marked_and_its_master_is_not_folded() {
     let mut site = Site::new();
+    let gone = masters::Command::FindId { namespace: site.namespace(), name: "gone".to_owned() };
+    site.apply(Command::Masters(gone));
     let lease = site.master("a");
     site.source("git", &[]);
     site.source("svn", &[lease]);
-    let find = masters::Command::FindId { namespace: namespace(), name: "hand".to_owned() };
+    let find = masters::Command::FindId { namespace: site.namespace(), name: "hand".to_owned() };
     let Reply::Masters(masters::Reply::Id(master)) = site.apply(Command::Masters(find)) else {
         panic!("no id")
     };
-    let (namespace, master) = (namespace(), Some(master));
+    let (namespace, master) = (site.namespace(), Some(master));
     let claim = changesources::Command::SetMaster { namespace, changesource: 1, master };
     site.apply(Command::ChangeSources(claim));
-    let words = site.says("", &["git hand", "no lease", "svn a"]);
-    assert_eq!(words.matches("no lease").count(), 1, "{words}");
+    let texts = ["git hand", "no lease", "svn a", "a alive", "hand no lease", "1 inactive", "gone"];
+    let words = site.says("", &texts);
+    assert_eq!(words.matches("no lease").count(), 2, "{words}");
 }
 
 // guarantee: status-without-quorum
@@ -344,7 +349,7 @@ fn roles_a_drain_and_a_dead_master_are_shown() {
     let drain = json!({ "since": NOW.as_secs() - 180, "count": 1, "builds": ["<i> #7 on w"] });
     site.master("a");
     site.master("b");
-    let dead = masters::Command::FindId { namespace: namespace(), name: "<i>".to_owned() };
+    let dead = masters::Command::FindId { namespace: site.namespace(), name: "<i>".to_owned() };
     site.apply(Command::Masters(dead));
     for (name, role, drain) in
         [("a", "draining", Some(drain)), ("b", "active", None), ("<i>", "active", None)]
@@ -381,17 +386,21 @@ fn a_source_shows_its_standbys_and_its_last_failover() {
     let what = Some(What::FailOver(FailOver {
         from: "<i>".to_owned(),
         to: vec!["a".to_owned()],
-        first_source: "docs".to_owned(),
+        first_source: "svn".to_owned(),
+        first_source_id: 9,
         first_revision: fence(1),
         last_revision: fence(2),
         took_ms: 1_900,
         ..FailOver::default()
     }));
-    site.events.push(Event { at_unix_ms: NOW_MS - 12_000, namespace: namespace(), what });
+    site.events.push(Event { at_unix_ms: NOW_MS - 12_000, namespace: site.namespace(), what });
     let last = "12 s ago, from &#60;i&#62; took 1.9 s";
     site.says("", &[&format!("no standby {last} git a"), &format!("b {last} svn a"), "b Masters"]);
     site.events[0].namespace = "other".to_owned();
     assert!(!site.says("", &[]).contains("Last failover"));
+    let what = Some(What::FailOver(FailOver { first_source_id: 3, ..FailOver::default() }));
+    site.events.push(Event { at_unix_ms: NOW_MS - 9000, namespace: site.namespace(), what });
+    assert_eq!(site.says("", &["svn a", "ago, from"]).matches("ago, from").count(), 1);
 }
 
 #[test]
@@ -400,7 +409,7 @@ fn empty_boxes_are_omitted_and_inactive_masters_folded() {
     assert_eq!(site.html("").matches("class=\"panel").count(), 2, "only nodes and links");
     site.master("b");
     site.apply(Command::Masters(masters::Command::FindId {
-        namespace: namespace(),
+        namespace: site.namespace(),
         name: "a".to_owned(),
     }));
     site.says("", &["b alive", "1 inactive", "a inactive"]);
@@ -458,7 +467,9 @@ fn long_lists_are_paged_and_searched_as_a_whole() {
         assert!(!site.says(beyond, &["git-24", "26–26 of 26"]).contains("git-23"));
     }
     site.says("sources=-1&utm=1", &["1–25 of 26"]);
-    assert!(site.html("q=T").contains(r#"<a href="?q=T&#38;sources=2#sources">Next"#));
+    assert!(
+        site.html("q=T").contains(r#"="?namespace=default&#38;q=T&#38;sources=2#sources">Next"#)
+    );
     assert!(!site.says("q=24+oWNer", &["git-24"]).contains("git-23"));
     assert!(!site.says("owner=Owner", &["git-24"]).contains("unowned"));
     site.says("owner=Own", &["No change source matches"]);
@@ -481,17 +492,94 @@ fn a_long_queue_is_counted_and_still_searched() {
 fn the_namespace_with_masters_is_shown_first() {
     let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let chosen = |masters, locks, granted| {
-        Namespaces::new(&[list(masters), list(locks)], &list(granted), &Query::default()).chosen
+        namespaces::first(&[list(masters), list(locks), list(granted)]).to_owned()
     };
     assert_eq!(chosen(&["ci", "default"], &[], &[]), "default");
     assert_eq!(chosen(&["prod"], &["default"], &[]), "prod");
     assert_eq!(chosen(&[], &[], &["mine"]), "mine");
     assert_eq!(chosen(&[], &[], &[]), "default");
-    for (count, has_more) in [(NAMESPACE_LINKS_MAX, false), (NAMESPACE_LINKS_MAX + 1, true)] {
-        let names = (0..count).map(|nth| nth.to_string()).collect();
-        let offered = Namespaces::new(&[names], &[], &Query::default());
-        assert_eq!((offered.links.len(), offered.has_more), (NAMESPACE_LINKS_MAX, has_more));
+}
+
+#[test]
+fn the_selector_has_a_limit_and_prefers_namespaces_with_unowned_sources() {
+    let mut site = Site::new();
+    for nth in 0..NAMESPACE_LINKS_MAX {
+        site.namespace = format!("n-{nth:02}");
+        site.master("a");
     }
+    assert!(!site.says("", &["Namespace n-00", "n-11"]).contains("n-11 Show"));
+    site.namespace = "z".to_owned();
+    site.source("git", &[]);
+    site.says("", &["Namespace n-00", "n-10 z 1 unowned Show"]);
+}
+
+/// A site with an owned source in `default`, and an owned and an unowned one in each of two other namespaces.
+fn three_namespaces() -> Site {
+    let mut site = Site::new();
+    for name in ["default", "ci", SECRET] {
+        site.namespace = name.to_owned();
+        let lease = site.master("a");
+        site.source(&format!("git-{name}"), &[lease]);
+        if name != "default" {
+            site.source(&format!("svn-{name}"), &[]);
+            site.ask_for_lock("deploy", "make");
+        }
+    }
+    site
+}
+
+#[test]
+fn the_card_counts_all_namespaces_that_the_viewer_may_see() {
+    let site = three_namespaces();
+    let card = "Masters alive 2 Sources owned 2 of 3 1 unowned in ci";
+    for query in ["", "namespace=ci", "namespace=empty"] {
+        assert!(!site.says(query, &[card, "Namespace ci 1 unowned default"]).contains(SECRET));
+    }
+    let html = site.html("");
+    assert!(html.contains(r#"<a href="?namespace=ci#sources" class="mark warn">2 of 3"#), "{html}");
+    assert!(html.contains(r#"<main data-namespace="default">"#), "{html}");
+}
+
+#[test]
+fn a_search_links_to_other_namespaces_and_outlasts_a_change_of_namespace() {
+    let site = three_namespaces();
+    let texts = ["Change source git-ci and 1 more in namespace ci", "of this namespace matches"];
+    site.says("q=-CI", &texts);
+    let html = site.html("q=svn");
+    assert!(html.contains(r#"href="?namespace=ci&#38;q=svn#sources"><bdi>svn-ci"#), "{html}");
+    assert!(html.contains(r#"href="?namespace=ci&#38;q=svn#namespaces""#), "{html}");
+    site.says("q=make", &["Lock deploy in namespace ci"]);
+    let words = site.says("q=secret", &["No change source matches"]);
+    assert!(!words.contains("other namespaces") && !site.html("").contains("elsewhere"));
+}
+
+#[test]
+fn findings_are_headed_by_the_worst_one() {
+    let mut site = Site::new();
+    site.facts.backup_unix_ms = 0;
+    assert!(!site.says("", &["Warnings No backup yet"]).contains("Alarms"));
+    site.silence(3, Verdict::Degraded);
+    site.says("", &["Alarms No backup yet"]);
+}
+
+#[test]
+fn just_after_an_election_the_card_neither_promises_writes_nor_blames_firewalls() {
+    let mut site = Site::new();
+    site.silence(3, Verdict::Degraded);
+    site.says("", &["Writes work", "Voters healthy 2 of 3"]);
+    site.facts.health.members[0].set_state(MemberState::NotReady);
+    assert!(!site.says("", &["Writes may stall", "healthy 1 of 3"]).contains("Writes work"));
+
+    site.facts.health.set_verdict(Verdict::NoQuorum);
+    let follower =
+        |node_id, error: &str| Follower { node_id, error: error.to_owned(), ..Follower::default() };
+    let mut elect = |error| {
+        let leader = site.facts.health.members[1].report.as_mut().unwrap();
+        leader.followers = vec![follower(1, error), follower(3, "refused")];
+        site.says("", &["n2 leads, but"])
+    };
+    assert!(!elect("").contains("firewalls"));
+    assert!(elect("no answer").contains("check the firewalls"));
 }
 
 #[test]

@@ -7,9 +7,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import re
 import subprocess
 import sys
 import threading
+import urllib.request
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
@@ -74,6 +76,32 @@ async def test_work_that_ends_unasked_ends_the_run_and_releases(flavour, own, so
     with pytest.raises(ZeroDivisionError):
         await got(standby.run(lambda _: 1 / 0))
     assert source.token is None
+
+
+def test_failed_work_and_a_late_renewal_are_failovers(client, cluster, monkeypatch):
+    def is_late(turn):
+        with monkeypatch.context() as patch:
+            patch.setattr(turn._core, "_notice", math.inf)
+            assert turn.is_stopping
+        late.stop()
+
+    with pytest.raises(ZeroDivisionError):
+        client.standby("s", "a", ttl=NEVER).run(lambda _: 1 / 0)
+    late = client.standby("s", "b", ttl=NEVER)
+    late.run(is_late)
+    for name in "cd":
+        client.standby("s", name, ttl=NEVER).run(lambda _: None)
+
+    def events():
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        url = f"http://{cluster.endpoints[0]}/?namespace={client.namespace}"
+        with direct.open(url, timeout=HANG) as answer:
+            lines = re.sub("<[^>]*>", "", answer.read().decode()).splitlines()
+        own = "\n".join(line for line in lines if "in namespace" not in line)
+        return {name: kind for kind, name in re.findall(r"(\w+): s went from (\w)", own)}
+
+    wait_until(lambda: "c" in events(), "the page has the last event")
+    assert events() == {"a": "Failover", "b": "Failover", "c": "Handover"}
 
 
 @in_flavours()

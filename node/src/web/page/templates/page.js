@@ -11,6 +11,7 @@ const TYPING_MS = 150;
 
 const byId = (id) => document.getElementById(id);
 const page = byId("page");
+const shownNamespace = () => page.querySelector("main").dataset.namespace;
 // The wall clock can be set back, and the monotonic one stands still while the machine sleeps.
 const clocks = () => [Date.now(), performance.now()];
 const since = (then) => Math.max(...clocks().map((now, nth) => Math.abs(now - then[nth])));
@@ -19,6 +20,7 @@ const since = (then) => Math.max(...clocks().map((now, nth) => Math.abs(now - th
 const isReplayed = performance.getEntriesByType("navigation")[0]?.type === "back_forward";
 let asked = isReplayed ? null : [Date.now() - performance.now(), 0];
 let spoken = byId("word").textContent;
+let namespace = shownNamespace();
 let request, timer;
 
 function check() {
@@ -62,6 +64,7 @@ async function refresh() {
   } else {
     localize(answer.fresh);
     patch(page, answer.fresh.getElementById("page"));
+    namespace = shownNamespace() ?? namespace;
     asked = began;
     speak(byId("word").textContent);
   }
@@ -72,7 +75,7 @@ async function refresh() {
 // Returns the new page as `fresh`, or the reason for the failure as `why`.
 async function load(signal) {
   // Leave out any user name and password in the page's URL, because fetch rejects them.
-  const address = location.origin + location.pathname + location.search;
+  const address = `${location.origin}${location.pathname}?${query()}`;
   const response = await fetch(address, { signal, cache: "no-store", headers: { Accept: "text/html" } });
   const text = await response.text();
   if (!text.includes('<div id="page" data-at=') || !text.trimEnd().endsWith("</html>")) {
@@ -152,10 +155,24 @@ function patchText(node, text) {
   node.replaceData(head, old.length - head - tail, text.slice(head, text.length - tail));
 }
 
+// The page's query, with the namespace that it shows. Without one, the node would choose anew at each refresh.
+function query() {
+  const parameters = new URLSearchParams(location.search);
+  if (namespace && !parameters.get("namespace")) parameters.set("namespace", namespace);
+  return parameters;
+}
+
+// Back and Forward may change the address without loading a document, and leave the typed text in the box.
+function followAddress() {
+  if (byId("q")) byId("q").value = query().get("q") ?? "";
+  refreshIn(0);
+}
+
 function search(event) {
   if (!event.target.closest("#search")) return;
   event.preventDefault();
   const address = new URL(location);
+  address.search = query();
   for (const name of ["q", "sources", "locks"]) address.searchParams.delete(name);
   if (byId("q").value) address.searchParams.set("q", byId("q").value);
   history.replaceState(null, "", address);
@@ -172,6 +189,7 @@ function restart() {
 page.addEventListener("input", search);
 page.addEventListener("submit", search);
 document.addEventListener("visibilitychange", restart);
+addEventListener("popstate", followAddress);
 addEventListener("pageshow", (event) => event.persisted && restart());
 setInterval(check, CHECK_MS);
 localize(page);
