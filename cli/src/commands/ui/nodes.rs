@@ -1,4 +1,5 @@
-//! Fetches the status page from the node that most recently answered. Tries another node if that node fails or is slow.
+//! Fetches the status page from the node that most recently answered. Tries another node if that node fails, is slow, or
+//! knows of no quorum.
 //!
 //! Invariants:
 //! - Each request gets a fresh page or an error. Nothing is cached, so a stale page cannot show a healthy cluster.
@@ -12,12 +13,14 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use axum::http::{HeaderValue, Request, StatusCode};
+use axum::http::{HeaderName, HeaderValue, Request, StatusCode};
 use axum::response::Response;
 use holdfast_client::ClientConfig;
+use holdfast_node::VERDICT_HEADER;
 use holdfast_proto::names;
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::tls::{self, Transport};
+use holdfast_proto::v1::Verdict;
 use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
@@ -32,6 +35,8 @@ use crate::words::human;
 /// How long to wait for a node before also sending the request to the next node. A working node needs only half this
 /// time, even when it has to wait for an unresponsive peer.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
+/// How long a page without a quorum waits for a better one. With twice this time, the browser still counts it as current.
+const QUORUM_WITHIN: Duration = Duration::from_secs(2);
 /// How long one node may take to answer. The time is long enough for a distant node.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How often the members are looked up again.
@@ -44,6 +49,9 @@ pub(super) struct Nodes {
     /// The endpoints of the cluster, in the order in which they are asked.
     order: Mutex<Vec<String>>,
 }
+
+/// The requests for a page that are under way. Each returns its endpoint too.
+type Asking = JoinSet<(Result<Response, String>, String)>;
 
 /// The endpoints that failed to serve the status page, each with the reason.
 pub(super) struct Misses(Vec<(String, String)>);
@@ -74,16 +82,19 @@ impl Nodes {
         }
     }
 
-    /// Returns the first page that any node delivers.
+    /// Returns the first page that any node delivers, unless that node lacks a quorum and another has one.
     pub(super) async fn page(&self, query: Option<&str>) -> Result<Response, Misses> {
         let target = query.map_or_else(|| "/".to_owned(), |query| format!("/?{query}"));
         let mut waiting = self.order().clone().into_iter();
-        let (mut asking, mut misses) = (JoinSet::new(), Vec::new());
+        let (mut asking, mut misses) = (Asking::new(), Vec::new());
+        let request = |endpoint: String| {
+            let target = target.clone();
+            async move { (ask(&endpoint, &target).await, endpoint) }
+        };
         loop {
             let latest = waiting.next();
             if let Some(endpoint) = latest.clone() {
-                let target = target.clone();
-                asking.spawn(async move { (ask(&endpoint, &target).await, endpoint) });
+                asking.spawn(request(endpoint));
             }
             let Ok(next) = timeout_at(Instant::now() + NEXT_AFTER, asking.join_next()).await else {
                 // The browser may give up before another node answers, so move the slow node to the end of the list
@@ -93,7 +104,15 @@ impl Nodes {
             };
             let Some(answer) = next else { return Err(Misses(misses)) };
             match answer.expect("no request is aborted, and a panic ends the process") {
-                (Ok(page), endpoint) => {
+                (Ok(mut page), mut endpoint) => {
+                    if lacks_quorum(&page) {
+                        // This node may only be cut off.
+                        waiting.for_each(|other| drop(asking.spawn(request(other))));
+                        if let Ok(Some(better)) = timeout(QUORUM_WITHIN, with_quorum(asking)).await
+                        {
+                            (page, endpoint) = better;
+                        }
+                    }
                     self.order().sort_by_key(|other| *other != endpoint);
                     return Ok(page);
                 }
@@ -139,6 +158,23 @@ impl fmt::Display for Misses {
     }
 }
 
+/// The first page whose node has a quorum, and that node's endpoint.
+async fn with_quorum(mut asking: Asking) -> Option<(Response, String)> {
+    loop {
+        if let Ok((Ok(page), endpoint)) = asking.join_next().await?
+            && !lacks_quorum(&page)
+        {
+            return Some((page, endpoint));
+        }
+    }
+}
+
+/// Whether a page has the verdict *no quorum*, or no verdict. A node of the previous release does not tell.
+fn lacks_quorum(page: &Response) -> bool {
+    let name = page.headers().get(VERDICT_HEADER).and_then(|value| value.to_str().ok());
+    matches!(name.and_then(Verdict::from_str_name), Some(Verdict::NoQuorum | Verdict::Unspecified))
+}
+
 async fn ask(endpoint: &str, target: &str) -> Result<Response, String> {
     let answer = timeout(ANSWER_MAX, get_own(endpoint, target)).await;
     let answer = answer.map_err(|_| format!("no answer within {}", human(ANSWER_MAX)))?;
@@ -157,7 +193,7 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, String> {
     }
     let mut page = Response::new(Body::from(body));
     *page.status_mut() = head.status;
-    for name in [CONTENT_TYPE, CONTENT_SECURITY_POLICY] {
+    for name in [CONTENT_TYPE, CONTENT_SECURITY_POLICY, HeaderName::from_static(VERDICT_HEADER)] {
         page.headers_mut()
             .extend(head.headers.get(&name).map(|value| (name.clone(), value.clone())));
     }
