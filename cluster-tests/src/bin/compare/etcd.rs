@@ -169,9 +169,23 @@ pub(crate) struct Held {
     key: Vec<u8>,
 }
 
+/// The order of a list: a `SortTarget` of etcd's `rpc.proto`.
+pub(crate) enum Order {
+    Key = 0,
+    Revision = 3,
+}
+
 impl Client {
+    /// A client of the node at `HOST:PORT`.
+    pub(crate) fn of(address: &str) -> anyhow::Result<Client> {
+        Ok(Client::new(&[Endpoint::from_shared(format!("http://{address}"))?], 0))
+    }
+
     fn new(endpoints: &[Endpoint], node: usize) -> Client {
-        let connect = |to: &Endpoint| Grpc::new(to.clone().tcp_nodelay(true).connect_lazy());
+        let connect = |to: &Endpoint| {
+            Grpc::new(to.clone().tcp_nodelay(true).connect_lazy())
+                .max_decoding_message_size(usize::MAX)
+        };
         Client { channels: endpoints.iter().map(connect).collect(), node }
     }
 
@@ -211,17 +225,54 @@ impl Client {
     }
 
     /// Reads a key, linearizably.
-    pub(crate) async fn exists(&mut self, key: Vec<u8>) -> anyhow::Result<bool> {
-        let found: RangeResponse =
-            self.unary("/etcdserverpb.KV/Range", RangeRequest { key }).await?;
-        Ok(!found.kvs.is_empty())
+    pub(crate) async fn get(&mut self, key: Vec<u8>) -> anyhow::Result<Option<Vec<u8>>> {
+        Ok(self.range(RangeRequest::of(key)).await?.kvs.pop().map(|found| found.value))
     }
 
-    /// Watches the keys with this prefix from now on.
-    pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watch> {
-        // 0xff never occurs in UTF-8, so this end key sorts after every key with the prefix.
-        let range_end = [prefix.as_bytes(), &[0xff]].concat();
-        let create = Some(WatchCreateRequest { key: prefix.into(), range_end });
+    /// Reads the values of all keys with this prefix, in one call.
+    pub(crate) async fn list(
+        &mut self,
+        prefix: &str,
+        order: Order,
+    ) -> anyhow::Result<impl Iterator<Item = Vec<u8>>> {
+        let request = RangeRequest {
+            key: prefix.into(),
+            range_end: end_of(prefix),
+            sort_target: order as i32,
+        };
+        Ok(self.range(request).await?.kvs.into_iter().map(|found| found.value))
+    }
+
+    /// Reads the keys, `per_read` in a call, and then writes all of them if none has changed. Returns their number.
+    pub(crate) async fn rewrite(
+        &mut self,
+        keys: &[String],
+        per_read: usize,
+        value: Vec<u8>,
+    ) -> anyhow::Result<usize> {
+        let mut commit = TxnRequest::default();
+        for keys in keys.chunks(per_read) {
+            let read =
+                |key: &String| Op { range: Some(RangeRequest::of(key.clone().into())), put: None };
+            let request =
+                TxnRequest { success: keys.iter().map(read).collect(), ..TxnRequest::default() };
+            let found: TxnResponse = self.unary("/etcdserverpb.KV/Txn", request).await?;
+            for (key, found) in keys.iter().zip(found.responses) {
+                commit
+                    .compare
+                    .push(unchanged(key.clone().into(), &found.range.unwrap_or_default()));
+                let put = PutRequest { key: key.clone().into(), value: value.clone() };
+                commit.success.push(Op { range: None, put: Some(put) });
+            }
+        }
+        let answer: TxnResponse = self.unary("/etcdserverpb.KV/Txn", commit).await?;
+        Ok(answer.responses.len())
+    }
+
+    /// Watches the keys with this prefix, from a revision or from now on.
+    pub(crate) async fn watch(&mut self, prefix: &str, from: Option<u64>) -> anyhow::Result<Watch> {
+        let (range_end, start_revision) = (end_of(prefix), from.unwrap_or(0));
+        let create = Some(WatchCreateRequest { key: prefix.into(), range_end, start_revision });
         let requests = stream::iter([WatchRequest { create }]).chain(stream::pending());
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
@@ -256,7 +307,7 @@ impl Client {
             create_revision: Some(0),
             mod_revision: None,
         };
-        let read = Op { range: Some(RangeRequest { key: key.clone() }), put: None };
+        let read = Op { range: Some(RangeRequest::of(key.clone())), put: None };
         self.write_if(is_absent, PutRequest { key, value }, read).await?;
         Ok(())
     }
@@ -267,18 +318,11 @@ impl Client {
         key: Vec<u8>,
         change: impl Fn(Option<&[u8]>) -> Vec<u8>,
     ) -> anyhow::Result<()> {
-        let read = RangeRequest { key: key.clone() };
-        let mut found: RangeResponse = self.unary("/etcdserverpb.KV/Range", read.clone()).await?;
+        let read = RangeRequest::of(key.clone());
+        let mut found = self.range(read.clone()).await?;
         loop {
-            let old = found.kvs.first();
-            let is_unchanged = Compare {
-                target: MOD_REVISION,
-                result: EQUAL,
-                key: key.clone(),
-                create_revision: None,
-                mod_revision: Some(old.map_or(0, |old| old.mod_revision)),
-            };
-            let value = change(old.map(|old| old.value.as_slice()));
+            let is_unchanged = unchanged(key.clone(), &found);
+            let value = change(found.kvs.first().map(|old| old.value.as_slice()));
             let put = PutRequest { key: key.clone(), value };
             let read = Op { range: Some(read.clone()), put: None };
             match self.write_if(is_unchanged, put, read).await? {
@@ -306,6 +350,10 @@ impl Client {
         }
         let read = answer.responses.into_iter().next().and_then(|response| response.range);
         read.context("etcd did not read").map(Some)
+    }
+
+    async fn range(&mut self, request: RangeRequest) -> anyhow::Result<RangeResponse> {
+        self.unary("/etcdserverpb.KV/Range", request).await
     }
 
     async fn unary<M, A>(&mut self, path: &'static str, message: M) -> anyhow::Result<A>
@@ -341,4 +389,15 @@ impl Held {
         let _: Nothing = self.client.unary("/v3lockpb.Lock/Unlock", request).await?;
         Ok(())
     }
+}
+
+/// The condition that a key is still as it was read.
+fn unchanged(key: Vec<u8>, read: &RangeResponse) -> Compare {
+    let mod_revision = Some(read.kvs.first().map_or(0, |old| old.mod_revision));
+    Compare { target: MOD_REVISION, result: EQUAL, key, create_revision: None, mod_revision }
+}
+
+/// A key after every key with this prefix, because 0xff never occurs in UTF-8.
+fn end_of(prefix: &str) -> Vec<u8> {
+    [prefix.as_bytes(), &[0xff]].concat()
 }

@@ -15,6 +15,7 @@ mod load;
 mod masters;
 mod rates;
 mod system;
+mod worker;
 
 use std::time::Duration;
 
@@ -115,7 +116,13 @@ struct Plan {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let plan = Plan::parse(std::env::args().skip(1))?;
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if let [mode, job] = &args[..]
+        && mode == "worker"
+    {
+        return worker::serve(job).await;
+    }
+    let plan = Plan::parse(args.into_iter())?;
     let other = match plan.other.as_str() {
         "etcd" => etcd::version()?,
         "tls" => "with TLS".to_owned(),
@@ -123,6 +130,7 @@ async fn main() -> anyhow::Result<()> {
     };
     println!("| row | figure | Holdfast | {other} | ratio |");
     println!("|---|---|---|---|---|");
+    let mut failures = 0;
     for &(_, title, kind) in &plan.rows {
         let title = match kind {
             Kind::Watches(clients) | Kind::BusyGet(clients) | Kind::Rate(_, clients) => {
@@ -134,8 +142,13 @@ async fn main() -> anyhow::Result<()> {
             Kind::CatchUp | Kind::Consumers | Kind::FirstStart(_) => title.to_owned(),
         };
         eprintln!("bench: {title}");
-        run(&plan, &title, kind).await.with_context(|| title.clone())?;
+        if let Err(error) = run(&plan, &title, kind).await {
+            eprintln!("bench: {title} failed: {error:#}");
+            println!("| {title} | failed | | | |");
+            failures += 1;
+        }
     }
+    ensure!(failures == 0, "{failures} of the rows failed");
     Ok(())
 }
 

@@ -228,7 +228,7 @@ impl Caller {
             Caller::Holdfast { client, object } => {
                 client.state().get(*object, key).await?.is_some()
             }
-            Caller::Etcd(client) => client.exists(key.into()).await?,
+            Caller::Etcd(client) => client.get(key.into()).await?.is_some(),
         };
         ensure!(exists, "key {key} does not exist");
         Ok(())
@@ -263,7 +263,7 @@ impl Caller {
                 let options = WatchOptions { from_revision: None, filters: vec![filter] };
                 Ok(Watcher::Holdfast(Box::new(client.watch(options).await?)))
             }
-            Caller::Etcd(client) => Ok(Watcher::Etcd(Box::new(client.watch(prefix).await?))),
+            Caller::Etcd(client) => Ok(Watcher::Etcd(Box::new(client.watch(prefix, None).await?))),
         }
     }
 

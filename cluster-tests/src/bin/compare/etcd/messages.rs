@@ -35,10 +35,22 @@ pub(super) struct PutRequest {
 pub(super) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) range_end: Vec<u8>,
+    #[prost(int32, tag = "6")]
+    pub(super) sort_target: i32,
+}
+
+impl RangeRequest {
+    pub(super) fn of(key: Vec<u8>) -> RangeRequest {
+        RangeRequest { key, ..RangeRequest::default() }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct KeyValue {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) key: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(super) mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
@@ -111,6 +123,8 @@ pub(super) struct WatchCreateRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub(super) start_revision: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,0 +1,131 @@
+"""Each kind of work over HTTP/1.1, at Holdfast's ``/v1`` and at etcd's gateway.
+
+The items of an answer are counted, not parsed, so that the nodes set the pace.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import Awaitable
+from contextlib import closing
+from functools import partial
+from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
+from pathlib import Path
+from typing import Callable
+
+from bench.job import ITEM, MASTER, OBJECT, Job, Values, count_in, expect, key
+
+STATE = f"object={OBJECT[0]}"
+ETCD_ITEM = '"key":'
+ETCD_RANGE = {"key": b64encode(b"item-").decode(), "range_end": b64encode(b"item.").decode()}
+
+
+class Session:
+    """A connection to the leader, and what its requests need."""
+
+    def __init__(self, job: Job) -> None:
+        self.job, self.values, self.keys = job, Values(job.value_bytes), job.own_keys()
+        leader = os.environ["ETCDCTL_ENDPOINTS" if job.is_etcd else "HOLDFAST_ENDPOINTS"]
+        self.headers = {}
+        if credential := os.environ.get("HOLDFAST_CREDENTIAL"):
+            for_curl = Path(credential).with_name("http.curl")
+            self.headers = dict(re.findall(r'(Authorization): ([^"]+)', for_curl.read_text()))
+            trust = ssl.create_default_context(cafile=for_curl.with_suffix(".ca.pem"))
+            self.connection: HTTPConnection = HTTPSConnection(leader.split(",")[0], context=trust)
+        else:
+            self.connection = HTTPConnection(leader.split(",")[0])
+
+    def ask(self, method: str, path: str, body: bytes | None = None) -> HTTPResponse:
+        """Makes a request that must succeed."""
+        return request(self.connection, method, path, body, self.headers)
+
+    def ask_etcd(self, path: str, body: object) -> HTTPResponse:
+        """Makes a request of etcd's gateway."""
+        return self.ask("POST", f"/v3/{path}", json.dumps(body).encode())
+
+    def read_stream(self, answer: HTTPResponse, mark: str) -> None:
+        """Reads the job's items from an endless answer. The next request connects again."""
+        with closing(self.connection):
+            blocks = iter(partial(answer.read1, 1 << 16), b"")
+            expect(count_in(blocks, mark, self.job.size), self.job.size)
+
+
+def request(
+    connection: HTTPConnection, method: str, path: str, body: bytes | None, headers: dict[str, str]
+) -> HTTPResponse:
+    """Makes a request that must succeed."""
+    connection.request(method, path, body, headers)
+    answer = connection.getresponse()
+    if answer.status >= 300:
+        raise ValueError(f"{method} {path} got {answer.status}: {answer.read().decode()}")
+    return answer
+
+
+def works(job: Job) -> dict[str, Callable[[Session, int], Awaitable[None]]]:
+    """The kinds of work of the job's system."""
+    if job.is_etcd:
+        return {
+            "set": _etcd_set,
+            "get": _etcd_get,
+            "list": partial(_etcd_list, {}),
+            "follow": _etcd_watch,
+            "follow-start": partial(_etcd_list, {"sort_order": "ASCEND", "sort_target": "MOD"}),
+        }
+    return {
+        "set": _set,
+        "get": _get,
+        "list": partial(_list, f"/v1/state/keys?{STATE}", ITEM),
+        "follow": partial(_follow, f"&after={job.cursor}"),
+        "follow-start": partial(_follow, ""),
+        "sources": partial(_list, "/v1/changesources?limit=1000", ITEM),
+        "masters": partial(_list, "/v1/masters?limit=1000", MASTER),
+        "locks": partial(_list, "/v1/locks?limit=1000", ITEM),
+    }
+
+
+async def _set(it: Session, task: int) -> None:
+    answer = it.ask("PUT", f"/v1/state?{STATE}&key={it.keys[task]}", it.values.new())
+    expect(json.load(answer)["written"], True)
+
+
+async def _get(it: Session, task: int) -> None:
+    expect(len(it.ask("GET", f"/v1/state?{STATE}&key={key(task)}").read()), it.job.size)
+
+
+async def _list(path: str, mark: str, it: Session, _task: int) -> None:
+    count, page = 0, ""
+    while True:
+        body = it.ask("GET", f"{path}{page}").read()
+        count += body.count(mark.encode())
+        if not (following := re.search(rb'"next":"(.*?)"', body)):
+            break
+        page = f"&page={following[1].decode()}"
+    expect(count, it.job.size)
+
+
+async def _follow(after: str, it: Session, _task: int) -> None:
+    it.read_stream(it.ask("GET", f"/v1/state/follow?{STATE}{after}"), ITEM)
+
+
+async def _etcd_set(it: Session, task: int) -> None:
+    name, value = b64encode(it.keys[task].encode()), b64encode(it.values.new())
+    it.ask("POST", "/v3/kv/put", b'{"key":"%s","value":"%s"}' % (name, value)).read()
+
+
+async def _etcd_get(it: Session, task: int) -> None:
+    body = it.ask_etcd("kv/range", {"key": b64encode(key(task).encode()).decode()}).read()
+    expect(len(body) > it.job.size and b'"kvs"' in body, True)
+
+
+async def _etcd_list(order: dict[str, str], it: Session, _task: int) -> None:
+    body = it.ask_etcd("kv/range", {**ETCD_RANGE, **order}).read()
+    expect(body.count(ETCD_ITEM.encode()), it.job.size)
+
+
+async def _etcd_watch(it: Session, _task: int) -> None:
+    watch = {**ETCD_RANGE, "start_revision": it.job.revision, "fragment": True}
+    it.read_stream(it.ask_etcd("watch", {"create_request": watch}), ETCD_ITEM)
