@@ -15,6 +15,8 @@ use super::{
 const NAMESPACES_MAX: usize = 1000;
 /// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
+/// The reports of this many masters cost about as much as a page of objects.
+const MASTERS_PER_PAGE: usize = 100;
 
 /// The sites of all namespaces, each with its namespace. Reads only the change sources that masters have configured.
 pub(crate) fn all_sites(state: &State) -> Result<Vec<(String, Site)>, Fault> {
@@ -40,7 +42,7 @@ pub(crate) fn namespace(state: &State, namespace: &str) -> Result<Report, Fault>
 }
 
 /// All masters of a namespace, with their records.
-pub(crate) fn reports(state: &State, namespace: &str) -> Result<Vec<MasterReport>, Fault> {
+fn reports(state: &State, namespace: &str) -> Result<Vec<MasterReport>, Fault> {
     masters::list(state, namespace)?.iter().map(|it| report(state, namespace, it)).collect()
 }
 
@@ -74,6 +76,20 @@ pub(crate) fn sources(
     Ok(sources)
 }
 
+/// Like [`sources`]. Reads all masters only if the plug-in may have records in the namespace.
+pub(crate) fn with_shared_sources(
+    state: &State,
+    namespace: &str,
+    records: &[ChangeSource],
+    only: Option<&str>,
+) -> Result<Vec<SourceReport>, Fault> {
+    if may_have_records(state, namespace)? {
+        sources(state, namespace, &mut reports(state, namespace)?, records, only)
+    } else {
+        recorded_sources(state, namespace, records)
+    }
+}
+
 /// The change sources in `records` alone, sorted by name. Reads the masters only to judge a poll that seems overdue.
 pub(crate) fn recorded_sources(
     state: &State,
@@ -103,6 +119,20 @@ pub(crate) fn report(
     let (idle, status) = (stored(IDLE_KEY)?, stored(STATUS_KEY)?);
     Ok(MasterReport::new(master.name.clone(), master.lease, master.claims)
         .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
+}
+
+/// Searches the objects for one of the plug-in, as long as that costs less than the reports of all masters.
+fn may_have_records(state: &State, namespace: &str) -> Result<bool, Fault> {
+    let (mut masters, mut after) = (masters::after(state, namespace, 0), 0);
+    while masters.nth(MASTERS_PER_PAGE).transpose()?.is_some() {
+        let page = values::list_objects(state, namespace, after, 0)?;
+        if page.items.iter().any(|it| [MASTER_CLASS, POLL_CLASS].contains(&&*it.class_name)) {
+            break;
+        }
+        let Some(last) = page.items.last().filter(|_| page.more) else { return Ok(false) };
+        after = last.id;
+    }
+    Ok(true)
 }
 
 /// Those of the named change sources that the cluster records.

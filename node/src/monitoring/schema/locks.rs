@@ -52,14 +52,15 @@ impl Lock<'_> {
             json["lease_remaining_ms"] = holder.remaining_ms.into();
             json
         });
-        json!({
+        let mut json = json!({
             "lock": self.name,
             "slots": self.slots,
             "capacity": self.capacity.map(number),
-            "holders": Value::from_iter(holders),
             "waiting": self.waiters.len(),
-            "waiters": Value::from_iter(self.waiters.iter().map(Party::json)),
-        })
+        });
+        json["holders"] = holders.collect();
+        json["waiters"] = self.waiters.iter().map(Party::json).collect();
+        json
     }
 }
 

@@ -79,5 +79,7 @@ pub const fn master_state(lease: Option<u64>, active: bool) -> &'static str {
 
 /// A change source that the cluster records. `owner` comes from [`Owner::json`].
 pub fn source(name: &str, id: i64, owner: Option<Value>, group: Option<&str>) -> Value {
-    json!({ "changesource": name, "id": number(id), "owner": owner, "group": group })
+    let mut json = json!({ "changesource": name, "id": number(id), "group": group });
+    json["owner"] = owner.into();
+    json
 }

@@ -24,7 +24,9 @@ pub(super) fn typed(kind: &'static str, body: Body) -> Response {
 
 /// Builds a response whose body is one line of JSON.
 pub(super) fn line(body: &Value) -> Response {
-    typed(JSON, format!("{body}\n").into())
+    let mut line = serde_json::to_vec(body).expect("a JSON value has only texts as keys");
+    line.push(b'\n');
+    typed(JSON, line.into())
 }
 
 /// Builds a JSON object response, and adds its schema and the revision that it reflects.
@@ -34,6 +36,11 @@ pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Respons
     let mut response = line(&members);
     response.headers_mut().insert(REVISION, revision.into());
     response
+}
+
+/// The members of a page of a list. `json!` would copy all items.
+pub(super) fn members(name: &str, items: Value, next: Value) -> Value {
+    Value::from_iter([(name, items), ("next", next)])
 }
 
 /// The part of a list that a request asks for.

@@ -82,7 +82,7 @@ pub(super) async fn namespaces(call: Call) -> Result<Response> {
         page.take(call.checked(namespaces::after(&state, &page.after, is_listed))?);
     let next = page.cut(&mut found, false, |namespace| namespace.name.clone());
     let listed = Value::from_iter(found.iter().map(schema::namespaces::namespace));
-    let members = json!({ "namespaces": listed, "next": next });
+    let members = answer::members("namespaces", listed, next);
     let response = answer::object(schema::NAMESPACES, state.header().revision, members);
     Ok(shared::charged(call.node(), response).await?.map(Body::from))
 }

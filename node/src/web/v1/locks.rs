@@ -53,8 +53,7 @@ pub(super) async fn list(call: Call) -> Result<Response> {
     let render = |state: &State| {
         let (mut found, more) = call.checked(locks::list(state, &call.namespace, &page.after))?;
         let next = page.cut(&mut found, more, |lock| lock.name.clone());
-        let members =
-            json!({ "locks": Value::from_iter(found.iter().map(describe)), "next": next });
+        let members = answer::members("locks", found.iter().map(describe).collect(), next);
         Ok(answer::object(schema::LOCKS, state.header().revision, members))
     };
     wait::view(&call, call.rule("ListLocks", &request), Subject::Locks(None), &render).await

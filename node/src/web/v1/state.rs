@@ -8,7 +8,7 @@ use holdfast_machine::keyed::{self, Conditions, Outcome, ValueOutcome, Write};
 use holdfast_machine::{Fault, State, values};
 use holdfast_proto::v1;
 use holdfast_proto::v1::Reason;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::answer::{self, Page, REVISION};
 use super::call::Call;
@@ -71,8 +71,7 @@ pub(super) async fn keys(call: Call) -> Result<Response> {
         let mut found =
             found.ok_or_else(|| Error::absent(absent, "/v1/state/objects lists them"))?;
         let next = page.cut(&mut found.items, found.more, |item| item.name.clone());
-        let members =
-            json!({ "items": Value::from_iter(found.items.iter().map(item)), "next": next });
+        let members = answer::members("items", found.items.iter().map(item).collect(), next);
         Ok(answer::object(schema::STATE, state.header().revision, members))
     };
     let subject = Subject::Keys(&object, &prefix);
@@ -92,7 +91,7 @@ pub(super) async fn objects(call: Call) -> Result<Response> {
             call.checked(values::list_objects(state, &call.namespace, after, page.limit))?;
         let next = page.cut(&mut found.items, found.more, |object| object.id.to_string());
         let objects = Value::from_iter(found.items.into_iter().map(object));
-        let members = json!({ "objects": objects, "next": next });
+        let members = answer::members("objects", objects, next);
         Ok(answer::object(schema::OBJECTS, state.header().revision, members))
     };
     wait::view(&call, call.rule("ListObjects", &request), Subject::Objects, &render).await
