@@ -3,7 +3,7 @@
 //! Records are looked up by name, many at a time. But when masters share a database, we know only the names of the
 //! change sources that some master lists. A change source may be in no list, for example because a poll hung and its
 //! master released it. Objects cannot be listed by class, so we scan all objects to find the record of such a change
-//! source. The scan stops after a fixed number of pages. With very many change sources, the scan also saves the
+//! source. The scan stops after a fixed number of pages. With many masters or change sources, a scan also saves the
 //! look-ups of those that have no record.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +21,6 @@ use super::{MasterReport, Report, SourceReport};
 /// Maximum number of objects read concurrently. The limit is high enough for most sites to read all objects at once,
 /// and far below the number of pending calls that a node allows.
 pub(crate) const READS_MAX: usize = 128;
-/// With more change sources than this, a page of objects costs less than a look-up of each name.
-const NAMES_MANY: usize = 1000;
 /// Maximum number of pages, of 1,000 objects each, that `status` scans for poll records. The scan comes on top of the
 /// two round trips that look up change sources by name. Only masters with a shared database need the scan. Those
 /// masters keep their state in the database, so their namespace rarely fills one page.
@@ -95,35 +93,27 @@ async fn find_polls(
 ) -> Result<(), Error> {
     let known = plugin::source_names(masters, recorded);
     let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
-    if known.len() > NAMES_MANY {
-        let Search { mut names, is_complete } = search_polls(client, pages_max).await?;
-        names.retain(|name| has_shared || known.contains(name));
-        if !is_complete {
-            names.extend(known);
-        }
-        return read_polls(client, masters, names, polls).await;
-    }
-    let search = search_polls(client, if has_shared { pages_max } else { 0 });
+    let search = search(client, POLL_CLASS, if has_shared { pages_max } else { 0 });
     let (read, found) = tokio::join!(read_polls(client, masters, known.clone(), polls), search);
     read?;
     read_polls(client, masters, &found?.names - &known, polls).await
 }
 
-/// The change sources whose poll records a scan has found.
+/// The objects of one class that a scan has found.
 struct Search {
     names: BTreeSet<String>,
     /// Whether the scan has seen all objects.
     is_complete: bool,
 }
 
-/// Searches the objects for poll records.
-async fn search_polls(client: &Client, pages_max: usize) -> Result<Search, Error> {
+/// Searches the objects for those of one class.
+async fn search(client: &Client, class: &str, pages_max: usize) -> Result<Search, Error> {
     let (mut names, mut after) = (BTreeSet::new(), 0);
     for _ in 0..pages_max {
         let page = client.state().list_objects_page(after, 0).await?;
         after = page.items.last().map_or(after, |object| object.id);
-        let polls = page.items.into_iter().filter(|object| object.class_name == POLL_CLASS);
-        names.extend(polls.map(|object| object.name));
+        let found = page.items.into_iter().filter(|object| object.class_name == class);
+        names.extend(found.map(|object| object.name));
         if !page.more {
             return Ok(Search { names, is_complete: true });
         }
@@ -151,9 +141,12 @@ async fn read_each(
     client: &Client,
     class: &'static str,
     keys: &'static [&'static str],
-    names: BTreeSet<String>,
+    mut names: BTreeSet<String>,
     mut found: impl FnMut(String, Vec<StateItem>),
 ) -> Result<(), Error> {
+    // A page of objects costs less than one round of look-ups.
+    let scan = search(client, class, THOROUGH_PAGES_MAX.min(names.len() / READS_MAX)).await?;
+    names.retain(|name| !scan.is_complete || scan.names.contains(name));
     let mut names = names.into_iter();
     let mut reads = JoinSet::new();
     loop {

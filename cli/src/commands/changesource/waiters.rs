@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_client::{ChangeSource, Client, Error};
+use holdfast_client::{ChangeSource, Client, Contest, Error};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -16,17 +16,31 @@ pub(crate) struct Waiters(BTreeMap<i64, Option<Vec<String>>>);
 
 impl Waiters {
     pub(crate) async fn read(client: &Client, sources: &[ChangeSource]) -> Result<Waiters, Error> {
+        let mut found = BTreeMap::new();
+        let mut unread = Vec::from_iter(sources.iter().filter(|it| it.claimant.is_some()));
+        // One call gives all queues, but that of a group only under one member. A node of 0.11.0 lacks the call.
+        if unread.len() > READS_MAX
+            && let Some(contests) = client.change_sources().contests(None).await?
+        {
+            for Contest { change_source, waiters, .. } in contests {
+                found.insert(change_source, Some(waiters.into_iter().map(|it| it.name).collect()));
+            }
+            unread.retain(|source| source.group.is_some());
+        }
+        if unread.is_empty() {
+            return Ok(Waiters(found));
+        }
         let masters = client.masters().list().await?.into_iter();
         let names: BTreeMap<u64, String> =
             masters.filter_map(|it| Some((it.lease?, it.name))).collect();
         // Each queue takes a call. A queue needs an owner, and another live master.
-        let mut contested = sources.iter().filter(|source| {
+        let mut contested = unread.into_iter().filter(|source| {
             source
                 .claimant
                 .as_ref()
                 .is_some_and(|owner| names.keys().any(|it| Some(*it) != owner.lease))
         });
-        let (mut reads, mut found) = (JoinSet::new(), BTreeMap::new());
+        let mut reads = JoinSet::new();
         loop {
             for &ChangeSource { id, .. } in contested.by_ref().take(READS_MAX - reads.len()) {
                 let sources = client.change_sources();

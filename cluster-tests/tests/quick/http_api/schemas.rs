@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context as _;
-use holdfast_cluster_tests::Cluster;
-use serde_json::Value;
+use futures::future::try_join_all;
+use holdfast_client::Row;
+use holdfast_cluster_tests::{Cluster, Options};
+use serde_json::{Value, json};
 
 use super::{Caller, run};
 use crate::support::docs;
@@ -93,6 +95,41 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
     assert!(whole.0["overdue_since_unix_ms"].is_string() && whole.1[0] == "b", "{whole:?}");
     assert_eq!(last(&format!("&page={}", first["next"].as_str().context("next")?))?, whole);
     assert_eq!(last("&name=svn")?, whole);
+    cluster.finish().await
+}
+
+// With many masters and change sources, both search the objects for the plug-in's records, and the command reads all
+// queues in one call.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_lists_have_the_same_reports_and_queues() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (caller, client) = (Caller::of(&cluster, 0), cluster.client());
+    let (state, sources) = (client.state(), client.change_sources());
+    let master = |id| Row::Master { id, name: format!("m{id}"), last_active_ms: 0 };
+    let source = |id| Row::ChangeSource { id, name: format!("s{id}"), group: None };
+    let object = |id| Row::Object { id, name: format!("o{id}"), class_name: "cli".to_owned() };
+    state.import((1..=300).map(master).chain((1..=300).map(source)).collect()).await?;
+    state.import((1..=1000).map(object).collect()).await?;
+    try_join_all((1..=200).map(|id| sources.set_master(id, id))).await?;
+    let served = |path: &str| caller.ask(&format!("GET /v1/{path}?timeout=1m"), &[], "")?.json();
+    assert_eq!(served("changesources")?["shared_changesources"], json!([]));
+
+    run(&cluster, SITE)?;
+    try_join_all([299, 300].map(|id| sources.set_group(id, Some("g")))).await?;
+    for (source, master) in [("git", "b"), ("s300", "c"), ("s300", "d")] {
+        let turn = format!("master={master}&turn={master}0123456789abcdef&ttl=1h&wait=1ms");
+        caller.ask(&format!("POST /v1/claim?changesource={source}&{turn}&timeout=1m"), &[], "")?;
+    }
+    for list in [served("changesources")?, cluster.json("changesource list")?] {
+        let of = |index: usize, field: &str| &list["changesources"][index][field];
+        let queues = [0, 298, 299, 300].map(|index| of(index, "waiters"));
+        assert_eq!(json!(queues), json!([[], ["d"], ["d"], ["b"]]));
+        assert_eq!(of(300, "poll")["master"], "a");
+        assert_eq!(list["shared_changesources"][0]["master"], "a");
+    }
+    for list in [served("masters")?, cluster.json("master list")?] {
+        assert_eq!(list["masters"][300]["layout"], "shared");
+    }
     cluster.finish().await
 }
 
