@@ -543,7 +543,7 @@ fn the_card_counts_all_namespaces_that_the_viewer_may_see() {
 #[test]
 fn a_search_links_to_other_namespaces_and_outlasts_a_change_of_namespace() {
     let site = three_namespaces();
-    let texts = ["Change source git-ci and 1 more in namespace ci", "of this namespace matches"];
+    let texts = ["Change source svn-ci and 1 more in namespace ci", "of this namespace matches"];
     site.says("q=-CI", &texts);
     let html = site.html("q=svn");
     assert!(html.contains(r#"href="?namespace=ci&#38;q=svn#sources"><bdi>svn-ci"#), "{html}");
