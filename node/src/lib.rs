@@ -94,6 +94,8 @@ pub use runtime::process;
 #[cfg(not(feature = "sim"))]
 pub use security::certificates::new_authority;
 #[cfg(not(feature = "sim"))]
+pub use security::is_loopback;
+#[cfg(not(feature = "sim"))]
 pub use security::users::{ForeignUser, Users};
 #[cfg(not(feature = "sim"))]
 pub use serve::{Access, Boxed, Formed, Protection, ServeError, form, own_ip, serve, serve_with};

@@ -5,6 +5,7 @@
 //! cluster named `default`, if it exists), this machine's service, and finally 127.0.0.1:7480.
 
 use std::net::Ipv6Addr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_node::config::CLIENT_PORT;
 use holdfast_proto::address::{Address, is_endpoint};
@@ -18,6 +19,8 @@ use crate::system::environment;
 /// The endpoint used when no other is known.
 pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
 
+static IS_GUESSED: AtomicBool = AtomicBool::new(false);
+
 /// Returns the endpoints that a command uses. The list is never empty.
 pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     if let Some(endpoints) = named(args)? {
@@ -29,8 +32,16 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     }
     match service::endpoints()? {
         Some(endpoints) => checked(endpoints, service::SETTINGS),
-        None => Ok(vec![DEFAULT.to_owned()]),
+        None => {
+            IS_GUESSED.store(true, Ordering::Relaxed);
+            Ok(vec![DEFAULT.to_owned()])
+        }
     }
+}
+
+/// Whether this command has found no cluster, and tries [`DEFAULT`].
+pub(super) fn is_guessed() -> bool {
+    IS_GUESSED.load(Ordering::Relaxed)
 }
 
 /// Returns `given`, followed by the other nodes that an enclosing `lock` or `claim` has learned from those endpoints.

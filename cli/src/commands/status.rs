@@ -18,9 +18,10 @@ use super::stray;
 use crate::cluster::plugin::{self, Report};
 use crate::cluster::status::json::json;
 use crate::cluster::status::text::text;
-use crate::cluster::status::{Assessment, Verdict, look};
+use crate::cluster::status::{Assessment, look};
 use crate::cluster::{ClusterArgs, Probe, connect, endpoints};
-use crate::output::{Exit, Failure, Format, Outcome, Output, print_json, print_line, print_styled};
+use crate::output::{Exit, Format, Outcome, Output, print_json, print_line, print_styled};
+use crate::playground::local::faults::Faults;
 use crate::playground::local::network;
 use crate::playground::local::network::text::condition;
 use crate::words::{clock_time, human};
@@ -49,16 +50,14 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     let probe = Probe::new(&endpoints);
     stray::check_namespace(&probe.client(&endpoints).with_local_reads(), &args.namespace).await?;
     if args.watch {
-        return watch(&probe, &args.namespace, output).await;
+        return watch(&probe, args, output).await;
     }
-    let (assessment, rules) = tokio::join!(look(&probe), network_rules(args));
-    if let Some(refusal) = probe.refusal().filter(|_| assessment.verdict == Verdict::Unreachable) {
-        return Err(connect::failure(refusal));
-    }
+    let (assessment, faults) = tokio::join!(look(&probe), Faults::injected_in(&args.cluster));
+    connect::check_access(&probe, &assessment)?;
     let security = security(&probe, &assessment).await;
-    let condition = rules.as_ref().and_then(condition);
+    let condition = faults.rules.as_ref().and_then(condition);
     match (output.format, assessment.failure()) {
-        (Format::Text, Some(failure)) => Err(with_condition(failure, condition)),
+        (Format::Text, Some(failure)) => Err(faults.explain(failure)),
         (_, failure) => {
             let (report, backup, namespaces) = match failure {
                 Some(_) => (None, None, Namespaces::default()),
@@ -79,7 +78,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
             lines.extend(condition.map(|c| format!("network  {c}")));
             lines.extend(plugin_lines(report.as_ref()));
             output.answer_lines(lines.join("\n").lines(), || {
-                let mut json = with_network(json(&assessment), rules.as_ref());
+                let mut json = with_network(json(&assessment), faults.rules.as_ref());
                 add_security(&mut json, security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
                 add_backup(&mut json, backup);
@@ -165,41 +164,30 @@ fn backup_line(unix_ms: u64) -> String {
     format!("last backup {} ago ({})", human(age), clock_time(unix_ms))
 }
 
-/// The network rules of a local cluster. `None` if the cluster is not local or has no proxy network.
-async fn network_rules(args: &StatusArgs) -> Option<Rules> {
-    let (places, cluster) = endpoints::local(&args.cluster).ok()??;
-    network::rules(&places, &cluster).await
-}
-
-/// If the local network has cut or delayed links, lists them in the error and suggests `holdfast local heal`.
-fn with_condition(failure: Failure, condition: Option<String>) -> Failure {
-    let Some(condition) = condition else { return failure };
-    failure
-        .and_cause(format!("the local network is not whole: {condition}"))
-        .help("holdfast local heal mends the network; holdfast ps lists nodes that do not run")
-}
-
 fn with_network(mut json: Value, rules: Option<&Rules>) -> Value {
     json["network"] = rules.map_or(Value::Null, network::text::json);
     json
 }
 
-async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> {
+async fn watch(probe: &Probe, args: &StatusArgs, output: Output) -> Outcome<Exit> {
     let redraws = output.format == Format::Text && std::io::stdout().is_terminal();
+    let mut assessment = look(probe).await;
+    connect::check_access(probe, &assessment)?;
     loop {
-        let assessment = look(probe).await;
         let security = security(probe, &assessment).await;
         let (mut report, mut namespaces) = (None, Namespaces::default());
         if assessment.failure().is_none() {
             (report, namespaces) = tokio::join!(
-                plugin_report(probe, &assessment, namespace),
+                plugin_report(probe, &assessment, &args.namespace),
                 Namespaces::read(probe, &assessment)
             );
         }
         match output.format {
             Format::Text => {
                 let text = match assessment.failure() {
-                    Some(failure) => failure.to_text(),
+                    Some(failure) => {
+                        Faults::injected_in(&args.cluster).await.explain(failure).to_text()
+                    }
                     None => text(&assessment, site_sources(report.as_ref())),
                 };
                 // `print_styled` passes control characters through. That is safe, as `text` is already escaped.
@@ -221,6 +209,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
             }
         }
         tokio::time::sleep(WATCH_EVERY).await;
+        assessment = look(probe).await;
     }
 }
 
@@ -230,15 +219,9 @@ mod tests {
 
     use super::*;
     use crate::cluster::status::testing::Scene;
-    use crate::output::Code;
 
     #[test]
     fn a_network_that_is_cut_is_told() {
-        let failure = Failure::new(Code::NoQuorum, "no").cause("n1 is away");
-        let told = with_condition(failure.clone(), Some("cut: n1 | n2".to_owned()));
-        let cause = "n1 is away\nthe local network is not whole: cut: n1 | n2";
-        assert_eq!(told.to_json()["cause"], cause);
-        assert_eq!(with_condition(failure.clone(), None), failure);
         let mut rules = Rules::default();
         rules.cut(&[1].into(), &[2].into());
         let whole = Scene::healthy().assess();

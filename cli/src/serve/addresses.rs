@@ -9,6 +9,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use holdfast_node::config::{Config, PEER_PORT, Start};
+use holdfast_node::is_loopback;
 use holdfast_proto::address::{self, Address};
 
 use super::args::ServeArgs;
@@ -16,6 +17,14 @@ use super::config_file::ConfigFile;
 use crate::cluster::endpoints;
 use crate::output::{Code, Failure, Outcome};
 use crate::system::container;
+
+/// Says who can join, if the members at `endpoints` cannot be reached from another machine.
+pub(crate) fn loopback_note(endpoints: &[String]) -> Option<&'static str> {
+    endpoints.iter().all(|endpoint| is_loopback(endpoint)).then_some(
+        "This cluster listens on loopback, so only this machine can join. For several machines, see \
+         docs/start/three-machines.md",
+    )
+}
 
 /// Fills in the listen and advertised addresses in `config`. Its start mode and seed must already be set.
 pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {

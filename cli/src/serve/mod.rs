@@ -176,8 +176,13 @@ fn print_first(admin: &Path, lines: &[JoinLine], output: Output) {
         );
     }
     let commands: Vec<String> = lines.iter().map(shell::join).collect();
+    let loopback = lines.first().and_then(|line| addresses::loopback_note(&line.endpoints));
+    let place = match loopback {
+        Some(_) => "here, with its own --data-dir, --client-addr and --peer-addr",
+        None => "on one other machine",
+    };
     let text = format!(
-        "Formed a secured cluster. Within an hour, run each of these lines on one other machine:\n\n  {}\n\n  \
+        "Formed a secured cluster. Within an hour, run each of these lines {place}:\n\n  {}\n\n  \
          Look    holdfast status --credential {file}\n  \
          More    holdfast members invite --credential {file}",
         commands.join("\n  "),
@@ -186,4 +191,5 @@ fn print_first(admin: &Path, lines: &[JoinLine], output: Output) {
     output.answer_lines(text.lines(), || {
         json!({ "schema": "holdfast.serve/v1", "credential": admin.to_string_lossy(), "commands": commands })
     });
+    loopback.inspect(|note| output.note(note));
 }

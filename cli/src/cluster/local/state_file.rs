@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::places::Places;
 use super::process::{ProcessId, ProcessState};
-use crate::output::{Code, Failure, Outcome};
+use crate::output::{Code, Failure, Outcome, shell};
 use crate::words::node_name;
 
 /// The format name and version of the state file. A file with any other `schema` value is refused.
@@ -89,6 +89,11 @@ impl LocalNode {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
     }
 
+    /// Gives a stopped node other ports.
+    pub(crate) fn move_to(&mut self, client_port: u16, peer_port: u16) {
+        (self.endpoint, self.peer) = (loopback(client_port), loopback(peer_port));
+    }
+
     /// The node's pid, if it has a process.
     pub(crate) fn pid(&self) -> Option<i32> {
         self.process.as_ref()?.live_pid()
@@ -117,8 +122,8 @@ impl LocalCluster {
         let data_dir = self.data_dir.join(node_name(id));
         self.nodes.push(LocalNode {
             id,
-            endpoint: format!("127.0.0.1:{client_port}"),
-            peer: format!("127.0.0.1:{peer_port}"),
+            endpoint: loopback(client_port),
+            peer: loopback(peer_port),
             made_here: is_absent_or_empty(&data_dir),
             data_dir,
             log: places.log_file(id),
@@ -137,14 +142,28 @@ impl LocalCluster {
         ids.map(u64::from).filter(has_data).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// This user's other local clusters, as far as their files can be read.
+    /// This user's other local clusters by name, as far as their files can be read. `places` may be temporary.
     pub(crate) fn others(places: &Places) -> Vec<Self> {
-        let entries = places.state_dir.parent().and_then(|dir| fs::read_dir(dir).ok());
+        let Ok(own) = Places::of(&places.name) else { return Vec::new() };
+        let entries = own.state_dir.parent().and_then(|dir| fs::read_dir(dir).ok());
         let load = |entry: fs::DirEntry| {
             let other = Places::of(&entry.file_name().to_str()?.parse().ok()?).ok()?;
-            Self::load(&other).ok()?.filter(|_| other.name != places.name)
+            let cluster = Self::load(&other).ok()?.filter(|_| other != *places)?;
+            Some(Self { name: other.name.to_string(), ..cluster })
         };
-        entries.into_iter().flatten().flatten().filter_map(load).collect()
+        let mut others = Vec::from_iter(entries.into_iter().flatten().flatten().filter_map(load));
+        others.sort_by(|one, other| one.name.cmp(&other.name));
+        others
+    }
+
+    /// Adds the other local clusters to an error about a missing one, which the user may have failed to name.
+    pub(crate) fn offer_others(places: &Places, failure: Failure) -> Failure {
+        let others = Self::others(places);
+        let Some(first) = others.iter().min_by_key(|it| it.is_stopped()) else { return failure };
+        let (flag, start) = (shell::option("--name", &first.name), places.name_flag());
+        (others.iter().map(Self::summary).fold(failure, Failure::and_cause))
+            .help(format!("choose a local cluster with {flag}, or with HOLDFAST_NAME"))
+            .and_help(format!("or create {}: holdfast up{start}", places.name))
     }
 
     /// Loads the cluster from its file, or returns `None` if there is no file.
@@ -155,11 +174,10 @@ impl LocalCluster {
     /// Loads the cluster from its file, and fails if there is no file.
     pub(crate) fn require(places: &Places) -> Outcome<Self> {
         Self::load(places)?.ok_or_else(|| {
-            Failure::new(
-                Code::NoLocalCluster,
-                format!("there is no local cluster called {}", places.name),
-            )
-            .help(format!("start one: holdfast up{}", places.name_flag()))
+            let what = format!("there is no local cluster called {}", places.name);
+            let failure = Failure::new(Code::NoLocalCluster, what)
+                .help(format!("start one: holdfast up{}", places.name_flag()));
+            Self::offer_others(places, failure)
         })
     }
 
@@ -195,6 +213,12 @@ impl LocalCluster {
     /// Whether no node has a process.
     pub(crate) fn is_stopped(&self) -> bool {
         self.nodes.iter().all(|node| node.pid().is_none())
+    }
+
+    /// Says in a sentence whether the cluster runs.
+    pub(crate) fn summary(&self) -> String {
+        let state = if self.is_stopped() { "is stopped" } else { "is running" };
+        format!("the local cluster {} {state}", self.name)
     }
 
     /// The client endpoints of all nodes, including stopped ones.
@@ -269,6 +293,10 @@ fn try_lock(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
+fn loopback(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
 fn has_identity(dir: &Path) -> bool {
     dir.join("IDENTITY").exists()
 }
@@ -291,7 +319,8 @@ pub(super) fn read_json<T: DeserializeOwned>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Failure::file("read", path, &error)),
     };
-    let content = serde_json::from_slice(&bytes).map_err(|error| broken(path, &error))?;
+    let text = holdfast_proto::text::decode(&bytes).map_err(|why| broken(path, &why))?;
+    let content = serde_json::from_str(text).map_err(|error| broken(path, &error))?;
     match schema_of(&content) {
         found if found == schema => Ok(Some(content)),
         found => Err(broken(path, &format!("the schema is {found}"))),

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use holdfast_node::diagnosis::are_forked;
 
 use super::{Assessment, NodeView, Verdict};
-use crate::cluster::local::chosen;
+use crate::cluster::local::{LocalCluster, LocalName, Places, chosen};
 use crate::cluster::probe::Unseen;
-use crate::cluster::service;
+use crate::cluster::{endpoints, service};
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
 
@@ -114,6 +114,10 @@ impl Assessment {
         }
         let silent =
             || Failure::new(Code::Unreachable, "no node answered").help(unreachable_help());
-        chosen::stopped().unwrap_or_else(silent).cause(tried.join("; "))
+        let failure = chosen::stopped().unwrap_or_else(silent).cause(tried.join("; "));
+        match Places::of(&LocalName::default_name()) {
+            Ok(places) if endpoints::is_guessed() => LocalCluster::offer_others(&places, failure),
+            Ok(_) | Err(_) => failure,
+        }
     }
 }

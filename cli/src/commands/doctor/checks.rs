@@ -9,6 +9,9 @@ use crate::cluster::status::text::out_of_reach;
 const CALLER_HELP: &str = "that is normal behind a proxy or a tunnel. Otherwise open the client \
      port, or correct --advertise-client: clients here cannot fail over to these nodes";
 
+/// The checks that a cut, a delay or a pause of a local cluster sets off.
+const OF_FAULTS: [&str; 4] = ["distance", "link", "member", "quorum"];
+
 /// All findings, the worst first.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let quorum = facts.cluster.failure().map(|failure| Finding {
@@ -24,5 +27,12 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         help: CALLER_HELP.to_owned(),
     });
     let others = diagnosis::findings(&facts.cluster.cluster(), facts.backup, facts.security);
-    quorum.into_iter().chain(others).chain(caller).collect()
+    let mut all = Vec::from_iter(quorum.into_iter().chain(others).chain(caller));
+    if let Some(faults) = &facts.faults {
+        let is_effect = |it: &Finding| it.level != Level::Note && OF_FAULTS.contains(&it.check);
+        for finding in all.iter_mut().filter(|it| is_effect(it)) {
+            finding.help.clone_from(faults);
+        }
+    }
+    all
 }

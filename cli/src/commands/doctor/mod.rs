@@ -16,9 +16,10 @@ use holdfast_proto::v1::Security;
 use serde_json::{Value, json};
 
 use super::status::{last_backup, security};
-use crate::cluster::status::{self, Assessment, NodeView, Verdict};
+use crate::cluster::status::{self, Assessment, NodeView};
 use crate::cluster::{ClusterArgs, Probe, connect, endpoints};
 use crate::output::{Code, Exit, Outcome, Output, Table, one_line, or_dash};
+use crate::playground::local::faults::Faults;
 use crate::words::{counted, fine, fine_millis, human, member_role, millis, node_name};
 
 pub(crate) const EXIT_CODES: &str = "\
@@ -33,17 +34,17 @@ struct Facts {
     cluster: Assessment,
     security: Security,
     backup: Backup,
+    /// The cuts, delays and pauses of a local cluster, with the commands that undo them.
+    faults: Option<String>,
 }
 
 /// Runs all checks and prints the findings.
 pub(crate) async fn run(args: &ClusterArgs, output: Output) -> Outcome<Exit> {
     let (began, probe) = (Instant::now(), Probe::new(&endpoints::resolve(args)?));
-    let cluster = status::look(&probe).await;
-    if let Some(refusal) = probe.refusal().filter(|_| cluster.verdict == Verdict::Unreachable) {
-        return Err(connect::failure(refusal));
-    }
+    let (cluster, faults) = tokio::join!(status::look(&probe), Faults::injected_in(args));
+    connect::check_access(&probe, &cluster)?;
     if let Some(failure) = cluster.failure().filter(|failure| failure.code != Code::NoQuorum) {
-        return Err(failure);
+        return Err(faults.explain(failure));
     }
     let (security, backup) =
         tokio::join!(security(&probe, &cluster), last_backup(&probe, &cluster));
@@ -53,7 +54,7 @@ pub(crate) async fn run(args: &ClusterArgs, output: Output) -> Outcome<Exit> {
         Ok(None) => Backup::Never,
         Err(_) => Backup::Unknown,
     };
-    let facts = Facts { cluster, security, backup };
+    let facts = Facts { cluster, security, backup, faults: faults.sentence() };
     let (findings, took) = (checks::findings(&facts), began.elapsed());
     output.answer_lines(text(&facts.cluster, &findings, took).lines(), || {
         json(&facts, &findings, took)

@@ -8,7 +8,12 @@ use crate::cluster::status::testing::{Scene, link};
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn facts(scene: &Scene) -> Facts {
-    Facts { cluster: scene.assess(), security: Security::Secured, backup: Backup::Age(26 * HOUR) }
+    Facts {
+        cluster: scene.assess(),
+        security: Security::Secured,
+        backup: Backup::Age(26 * HOUR),
+        faults: None,
+    }
 }
 
 /// The exit code, and each finding as "level check: what | help".

@@ -5,50 +5,72 @@ use std::time::{Duration, UNIX_EPOCH};
 use holdfast_proto::secrets::JoinLine;
 use serde_json::json;
 
-use crate::cluster::{Connection, credential, endpoints};
+use crate::cluster::{ClusterArgs, Connection, credential, endpoints};
 use crate::commands::trust::seed;
 use crate::files::destination::make_stdout_private;
 use crate::output::{Code, Failure, Outcome, Output, Table, shell};
+use crate::serve::addresses::loopback_note;
 use crate::words::{clock_time, human};
 
 /// The longest time for which a join line is valid.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Returns the shell command that makes a new node join. In a secured cluster, also issues and returns an invitation.
-pub(super) async fn command(
-    connection: &Connection,
-    ttl: Duration,
-) -> Outcome<(String, Option<JoinLine>)> {
+/// What a new node needs to join.
+pub(super) struct Invitation {
+    pub(super) command: String,
+    /// `None` if the cluster is not secured.
+    line: Option<JoinLine>,
+    /// The note for a cluster that no other machine can join.
+    loopback: Option<&'static str>,
+}
+
+/// Builds the shell command that makes a new node join. In a secured cluster, also issues its join line.
+pub(super) async fn command(connection: &Connection, ttl: Duration) -> Outcome<Invitation> {
     let members = connection.call(connection.client.cluster().members()).await?;
     let endpoints = connection.endpoints_of(&members);
+    let loopback = loopback_note(&endpoints);
     let Some(admin) = credential::chosen() else {
-        return Ok((
-            format!("holdfast serve {}", shell::option("--join", &endpoints.join(","))),
-            None,
-        ));
+        let command = format!("holdfast serve {}", shell::option("--join", &endpoints.join(",")));
+        return Ok(Invitation { command, line: None, loopback });
     };
     make_stdout_private()?;
     let line = JoinLine::new(&members.header.cluster_id, &admin.file().ca, endpoints)
         .map_err(credential::unusable)?;
     connection.call(connection.client.trust().invite(&line, ttl)).await?;
-    Ok((shell::join(&line), Some(line)))
+    Ok(Invitation { command: shell::join(&line), line: Some(line), loopback })
 }
 
-pub(super) async fn invite(connection: &Connection, ttl: Duration, output: Output) -> Outcome<()> {
-    let (command, line) = command(connection, ttl).await?;
+pub(super) async fn invite(
+    connection: &Connection,
+    cluster: &ClusterArgs,
+    ttl: Duration,
+    output: Output,
+) -> Outcome<()> {
+    let Invitation { command, line, loopback } = self::command(connection, ttl).await?;
     let id = line.as_ref().map(|line| format!("{:016x}", line.secret.id()));
     output.answer(&command, || {
         let line = line.as_ref().map(JoinLine::encode);
         json!({ "schema": "holdfast.members.invite/v1", "id": id, "line": line, "command": command })
     });
-    output.note(&match id {
-        Some(id) => format!(
-            "Run it on one machine within {}. To revoke it: holdfast members revoke {id}",
-            human(ttl)
-        ),
-        None => "This cluster is not secured. Add the new node's address: --client-addr IP:7480"
-            .to_owned(),
-    });
+    match (loopback, endpoints::local(cluster)?) {
+        (Some(note), Some((places, _))) => {
+            output.note(note);
+            output.note(&format!("To add a node here: holdfast local join{}", places.name_flag()));
+        }
+        (Some(note), None) => {
+            output.note(note);
+            output.note("Give the new node its own --data-dir, --client-addr and --peer-addr.");
+        }
+        (None, _) if id.is_none() => output
+            .note("This cluster is not secured. Add the new node's address: --client-addr IP:7480"),
+        (None, _) => {}
+    }
+    if let Some(id) = id {
+        let (place, ttl) = (if loopback.is_some() { "once" } else { "on one machine" }, human(ttl));
+        output.note(&format!(
+            "Run it {place} within {ttl}. To revoke it: holdfast members revoke {id}"
+        ));
+    }
     Ok(())
 }
 

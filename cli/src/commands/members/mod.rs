@@ -2,7 +2,6 @@
 
 mod invite;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -18,7 +17,7 @@ use crate::cluster::status::{Assessment, NodeView, State, look};
 use crate::cluster::{CallArgs, Connection, Probe, ReadArgs, credential, endpoints};
 use crate::output::shell::{self, option, word};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Table, or_dash};
-use crate::playground::local::nodes;
+use crate::playground::local::nodes::{self, Retired};
 use crate::words::{NodeRef, counted, human, member_role, node_name, parse_duration};
 
 #[derive(Debug, Args)]
@@ -85,7 +84,9 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
     match &args.verb {
         None => list(&connection, false, output).await?,
         Some(MembersVerb::List { read }) => list(&connection, read.local, output).await?,
-        Some(MembersVerb::Invite { ttl }) => invite::invite(&connection, *ttl, output).await?,
+        Some(MembersVerb::Invite { ttl }) => {
+            invite::invite(&connection, &args.call.cluster, *ttl, output).await?;
+        }
         Some(MembersVerb::Admit { names, revoke }) => {
             invite::admit(&connection, names, *revoke, output).await?;
         }
@@ -172,10 +173,15 @@ struct Removed {
 
 impl Removed {
     /// Reports the member's removal. In a local cluster, also says that the node was stopped and where its data is.
-    fn print(&self, retired: Option<PathBuf>, output: Output) {
+    fn print(&self, retired: Option<Retired>, output: Output) {
         let left = counted(self.voters_left, "voter");
         let then = match &retired {
-            Some(data) => format!("it was stopped; its data is kept in {}", data.display()),
+            Some(Retired { dir, has_data: true }) => {
+                format!("it was stopped; its data is kept in {}", dir.display())
+            }
+            Some(Retired { dir, has_data: false }) => {
+                format!("it was stopped; its data was already gone from {}", dir.display())
+            }
             None => "stop its process if it still runs".to_owned(),
         };
         output.answer(&format!("removed {}; {left} left; {then}", self.name), || {
@@ -230,8 +236,8 @@ fn is_last_old(seen: &Assessment, id: u64) -> bool {
         && others().all(|node| is_new(node) || node.status.is_none())
 }
 
-/// Stops a removed node of a local cluster; returns where its data is kept.
-async fn retire(args: &MembersArgs, removed: &Removed) -> Outcome<Option<PathBuf>> {
+/// Stops a removed node of a local cluster.
+async fn retire(args: &MembersArgs, removed: &Removed) -> Outcome<Option<Retired>> {
     match endpoints::local(&args.call.cluster)? {
         Some((places, _)) => nodes::retire(&places, &removed.endpoint).await.map_err(|failure| {
             failure.and_help(format!(
@@ -269,7 +275,7 @@ async fn replace(
         None => {
             let finish = format!("{name} was removed; finish with holdfast members invite");
             let invited = invite::command(connection, invite::TTL_MAX).await;
-            invited.map_err(|failure| failure.help(finish))?.0 + &address_flags(dead)
+            invited.map_err(|failure| failure.help(finish))?.command + &address_flags(dead)
         }
     };
     let text = format!(

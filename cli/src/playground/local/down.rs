@@ -13,7 +13,7 @@ use super::{masters, network};
 use crate::cluster::Probe;
 use crate::cluster::local::{LocalCluster, LocalMaster, LocalNameArgs, Lock, Places, ProcessState};
 use crate::cluster::probe::NODE_WITHIN;
-use crate::output::{Failure, Outcome, Output, Progress};
+use crate::output::{Failure, Outcome, Output, Progress, shell};
 use crate::system::noting_interruption;
 use crate::words::{human, listed, millis, node_name};
 
@@ -52,17 +52,7 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
 async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
     let begin = Instant::now();
     let Some(cluster) = LocalCluster::load(places)? else {
-        let text = format!("There is no local cluster called {}: nothing to stop.", places.name);
-        output.answer(&text, || {
-            json!({
-                "schema": "holdfast.down/v1",
-                "name": places.name.as_str(),
-                "nodes": [],
-                "purged": false,
-                "data_dir": null,
-                "took_ms": 0,
-            })
-        });
+        report_absent(places, output);
         return Ok(());
     };
     let waiting = Progress::start(output, "waiting for the nodes to stop");
@@ -91,6 +81,8 @@ async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
         let purged = purge_data(places, &cluster).await?;
         purge_state(places, lock).await?;
         (purged.text(&cluster.data_dir), purged.kept.is_empty())
+    } else if !Survey::of(cluster.clone()).has_any_data() {
+        (format!("There is no data in {}.", cluster.data_dir.display()), false)
     } else {
         let (data, flag) = (cluster.data_dir.display(), places.name_flag());
         (format!("The data is kept in {data}; start again with holdfast up{flag}."), false)
@@ -111,6 +103,25 @@ async fn down(places: &Places, purge: bool, output: Output) -> Outcome<()> {
         answer
     });
     Ok(())
+}
+
+/// Says that there is nothing to stop, and which other clusters run.
+fn report_absent(places: &Places, output: Output) {
+    let text = format!("There is no local cluster called {}: nothing to stop.", places.name);
+    output.answer(&text, || {
+        json!({
+            "schema": "holdfast.down/v1",
+            "name": places.name.as_str(),
+            "nodes": [],
+            "purged": false,
+            "data_dir": null,
+            "took_ms": 0,
+        })
+    });
+    for other in LocalCluster::others(places).iter().filter(|it| !it.is_stopped()) {
+        let flag = shell::option("--name", &other.name);
+        output.note(&format!("{}; to stop it: holdfast down {flag}", other.summary()));
+    }
 }
 
 /// Names the members that this local cluster does not run, as the first node to answer lists them.

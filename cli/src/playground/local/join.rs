@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::faults::Faults;
 use super::launch::Launch;
 use super::ready;
 use super::report::NodeLine;
@@ -42,11 +43,17 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
 
 async fn join(newcomer: &Newcomer<'_>, timeout: Duration, output: Output) -> Outcome<()> {
     let (begin, places) = (Instant::now(), newcomer.places);
-    let (deadline, started) = (begin + timeout, Vec::new());
-    let mut launch = Launch { places, output, deadline, is_fixed: false, started };
+    let mut launch = Launch::new(places, Some(timeout), output);
     let (id, line) = loop {
-        let chosen = choose(&mut launch).await;
-        let (id, lock) = chosen.map_err(|it| it.and_help("no node was added"))?;
+        let (id, lock) = match choose(&mut launch).await {
+            Ok(chosen) => chosen,
+            Err(failure) => {
+                return Err(Faults::of(places)
+                    .await
+                    .explain(failure)
+                    .and_help("no node was added"));
+            }
+        };
         newcomer.id.set(Some(id));
         let failure = match bring_in(&mut launch, id, lock).await {
             Ok(line) => break (id, line),
@@ -131,9 +138,9 @@ async fn take_back(launch: &Launch<'_>, id: u64, failure: Failure) -> Outcome<Fa
     }
     let failure = failure.field("node", &name);
     Ok(match LocalCluster::require(launch.places)?.node(id)?.pid() {
-        Some(_) => failure.help(format!(
+        Some(_) => Faults::injected(launch.places).await.mention(failure.help(format!(
             "{name} keeps running and joins when it can, so do not join again; see holdfast ps{flag}"
-        )),
+        ))),
         None => failure.and_help(format!(
             "{name} has ended as a member; holdfast up{flag} starts it again, or remove it: {remove}"
         )),

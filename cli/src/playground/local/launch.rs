@@ -1,10 +1,11 @@
-//! Starts, adds and gives up nodes, as a survey finds them. `up` and `join` are made of these steps.
+//! Starts, adds and gives up nodes, as a survey finds them. `up`, `join` and `start` are made of these steps.
 //!
 //! The cluster does not tell the ids of removed nodes. So a new node may get a used id, and a stopped cluster may have
 //! the data of a removed node. The cluster then refuses that node, and [`Launch::give_up_refused`] takes it off the list.
 
 use std::time::{Duration, Instant};
 
+use super::patience::PATIENCE;
 use super::ready::Startup;
 use super::spawn::{Start, Started, allow_user_flag, spawn};
 use super::survey::{Standing, Survey};
@@ -32,7 +33,14 @@ pub(super) enum Refused {
     Newcomer,
 }
 
-impl Launch<'_> {
+impl<'a> Launch<'a> {
+    /// `timeout` is the command's `--timeout`, if that applies to the wait for the nodes.
+    pub(super) fn new(places: &'a Places, timeout: Option<Duration>, output: Output) -> Self {
+        let (deadline, is_fixed) =
+            (Instant::now() + timeout.unwrap_or(PATIENCE), timeout.is_none());
+        Launch { places, output, deadline, is_fixed, started: Vec::new() }
+    }
+
     pub(super) fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -55,7 +63,8 @@ impl Launch<'_> {
         for node in &survey.cluster.nodes {
             if node.state() == ProcessState::Stopped && is_due(&survey, node) {
                 survey.require_data(self.places, std::slice::from_ref(node))?;
-                let (start, node) = (survey.start_of(node), cluster.node_mut(node.id)?);
+                let start = survey.start_of(node, |other| is_due(&survey, other));
+                let node = cluster.node_mut(node.id)?;
                 self.started.push(spawn(node, &start, links, allow_user.as_deref())?);
                 node.joined |= start == Start::Form;
                 cluster.save(self.places, lock)?;
@@ -76,9 +85,9 @@ impl Launch<'_> {
         while is_used(cluster.next_node) {
             cluster.next_node += 1;
         }
-        let listed = cluster.nodes.iter().flat_map(|node| [&node.endpoint, &node.peer]);
         let recorded = members.iter().flat_map(|it| [&it.client_endpoint, &it.peer_endpoint]);
-        let taken = Vec::from_iter(listed.chain(recorded).filter_map(|it| ports::of(it)));
+        let mut taken = ports::taken(self.places, cluster);
+        taken.extend(recorded.filter_map(|it| ports::of(it)));
         let last = cluster.nodes.iter().filter_map(|node| ports::of(&node.endpoint)).max();
         let (client_port, peer_port) = ports::for_new_node(last, &taken)?;
         let id = cluster.add(self.places, client_port, peer_port);
@@ -158,11 +167,8 @@ impl Launch<'_> {
 
     async fn retire(&mut self, node: &LocalNode) -> Outcome<()> {
         self.started.retain(|it| it.name() != node.name());
-        nodes::retire(self.places, &node.endpoint).await?;
-        let kept = match node.data_dir.exists() {
-            true => format!("; {} is kept", node.data_dir.display()),
-            false => String::new(),
-        };
+        let retired = nodes::retire(self.places, &node.endpoint).await?.filter(|it| it.has_data);
+        let kept = retired.map(|it| format!("; {} is kept", it.dir.display())).unwrap_or_default();
         self.output.note(&format!("{} is no longer a member, and is left out{kept}", node.name()));
         Ok(())
     }

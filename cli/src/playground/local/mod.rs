@@ -1,7 +1,8 @@
 //! The commands of the local cluster: real nodes and masters on this machine, for trying, breaking and testing.
 //!
 //! `survey` finds out what each node is, and `launch` acts on that. `spawn` starts a node, `ready` waits for nodes, and
-//! `network` is the proxy between them. `cluster::local` keeps the record of the cluster between commands.
+//! `network` is the proxy between them. `faults` tells errors what the user has broken. `cluster::local` keeps the
+//! record of the cluster between commands.
 //!
 //! Invariants:
 //! - Nodes and masters outlive the command that started them.
@@ -11,6 +12,7 @@
 mod control;
 pub(crate) mod down;
 pub(crate) mod failover;
+pub(crate) mod faults;
 pub(crate) mod join;
 mod launch;
 pub(crate) mod logs;
@@ -36,6 +38,7 @@ use crate::cluster::local::{LocalNameArgs, Places};
 use crate::output::{Exit, Outcome, Output};
 use crate::system::noting_interruption;
 use crate::words::{NodeRef, parse_duration};
+use faults::Faults;
 use network::verbs;
 use target::Target;
 
@@ -137,7 +140,10 @@ pub(crate) async fn run(args: &LocalArgs, output: Output) -> Outcome<Exit> {
         return done.await;
     }
     let stays = format!("nothing is undone; see what runs: holdfast ps{}", places.name_flag());
-    noting_interruption(output, &stays, done).await
+    match noting_interruption(output, &stays, done).await {
+        Err(failure) => Err(Faults::of(&places).await.explain(failure)),
+        done => done,
+    }
 }
 
 async fn carry_out(places: &Places, verb: &LocalVerb, output: Output) -> Outcome<Exit> {

@@ -1,17 +1,25 @@
 //! Finds, starts, stops and retires single nodes.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::control::{Ended, Process, stop_all};
 use super::launch::Launch;
-use super::network;
-use super::patience::{PATIENCE, patiently};
+use super::patience::patiently;
 use super::ready::Startup;
+use super::survey::{Standing, Survey};
+use super::{network, ports};
 use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState, chosen};
 use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{NodeRef, node_name};
+
+/// What is left of a node that was removed.
+pub(crate) struct Retired {
+    pub(crate) dir: PathBuf,
+    /// Whether the directory has the node's data.
+    pub(crate) has_data: bool,
+}
 
 /// Looks up the node that the user named, by id or as `leader`. Fails if its process has stopped.
 pub(super) async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode> {
@@ -32,9 +40,31 @@ pub(super) fn not_running(places: &Places, name: &str) -> Failure {
         .help(format!("start it: holdfast local start {name}{}", places.name_flag()))
 }
 
-pub(super) fn already_running(places: &Places, name: &str) -> Failure {
+pub(super) fn already_running(places: &Places, process: &Process) -> Failure {
+    let (name, flag) = (&process.name, places.name_flag());
+    if process.state() == ProcessState::Paused {
+        return Failure::new(Code::AlreadyUp, format!("{name} is paused"))
+            .help(format!("resume it: holdfast local resume {name}{flag}"));
+    }
     Failure::new(Code::AlreadyUp, format!("{name} is running already"))
-        .help(format!("see it with holdfast ps{}", places.name_flag()))
+        .help(format!("see it with holdfast ps{flag}"))
+}
+
+/// Fails if a node could not be started, because it was removed or has lost its data. Takes removed nodes off the list.
+pub(super) async fn require_startable(places: &Places, id: u64, output: Output) -> Outcome<()> {
+    let survey = Survey::about(places, id).await?;
+    Launch::new(places, None, output).retire_removed(&survey).await?;
+    let node = survey.cluster.node(id)?;
+    if survey.standing(node) == Standing::Removed {
+        return Err(removed(places, id));
+    }
+    survey.require_data(places, std::slice::from_ref(node))
+}
+
+fn removed(places: &Places, id: u64) -> Failure {
+    Failure::new(Code::Removed, format!("{} was removed from the cluster", node_name(id)))
+        .cause("a node that is no longer a member cannot return")
+        .help(format!("add a new node instead: holdfast local join{}", places.name_flag()))
 }
 
 /// Returns the leader, waiting briefly for an election in progress.
@@ -71,25 +101,30 @@ pub(crate) async fn start_within(
 ) -> Outcome<LocalNode> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;
-    if cluster.node(id)?.state() != ProcessState::Stopped {
-        return Err(already_running(places, &node_name(id)));
+    let node = cluster.node(id)?;
+    if node.state() != ProcessState::Stopped {
+        return Err(already_running(places, &node.into()));
     }
-    let (deadline, is_fixed) = (Instant::now() + timeout.unwrap_or(PATIENCE), timeout.is_none());
-    let mut launch = Launch { places, output, deadline, is_fixed, started: Vec::new() };
+    ports::require_for(&cluster, [node], &ports::up_at_free(places))?;
+    let mut launch = Launch::new(places, timeout, output);
     launch.start(&mut cluster, &lock, |_, node| node.id == id).await?;
     drop(lock);
     let node = cluster.node(id)?;
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
-    let endpoints = vec![node.endpoint.clone()];
-    Startup::new(endpoints, &mut launch.started, deadline, is_fixed).until_answers(id).await?;
+    let (endpoints, started) = (vec![node.endpoint.clone()], &mut launch.started);
+    let mut startup = Startup::new(endpoints, started, launch.deadline, launch.is_fixed);
+    if let Err(failure) = startup.until_answers(id).await {
+        launch.give_up_refused(failure).await?;
+        return Err(removed(places, id));
+    }
     Ok(node.clone())
 }
 
 /// Stops a node that was removed from the cluster, and deletes the node from the state file. Keeps the node's data
-/// directory and returns its path. Returns `None` if no node of this cluster has `endpoint`.
-pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
-    let cluster = LocalCluster::require(places)?;
-    let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {
+/// directory. Returns `None` if no node of this cluster has `endpoint`.
+pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Retired>> {
+    let survey = Survey::of(LocalCluster::require(places)?);
+    let Some(node) = survey.cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {
         return Ok(None);
     };
     stop_all([node]).await?;
@@ -105,7 +140,7 @@ pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Pa
     if fresh.network_runs() {
         network::ensure(places, &mut fresh, &lock).await?;
     }
-    Ok(Some(node.data_dir.clone()))
+    Ok(Some(Retired { dir: node.data_dir.clone(), has_data: survey.has_data(node) }))
 }
 
 /// Clears the node's process in the state file, after that process has been stopped.

@@ -3,11 +3,14 @@
 //! With base port B, node i (from 0) serves clients on port B + 10 × i, and serves peers on the next port. If B is 0,
 //! this module searches for free ports. It searches below the kernel's ephemeral range, so that no outgoing connection
 //! takes a node's port while the node restarts. The search starts at a port derived from this process's pid, so that
-//! clusters started at the same time do not collide.
+//! clusters started at the same time do not collide. It skips the ports of the user's other local clusters, which may be
+//! stopped.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};
 
+use crate::cluster::local::{Links, LocalCluster, LocalNode, Places};
 use crate::output::{Code, Failure, Outcome};
 
 /// Difference between the client port numbers of two consecutive nodes.
@@ -39,9 +42,15 @@ pub(crate) fn from_base(base: u16, count: u8) -> Outcome<Vec<Pair>> {
         })
 }
 
-/// The ports for a new node: those that follow the last node's, or else any free ones. `taken` has the ports of nodes
-/// that may be stopped.
-pub(super) fn for_new_node(last_client_port: Option<u16>, taken: &[u16]) -> Outcome<Pair> {
+/// The ports of all nodes of `cluster` and of the user's other local clusters.
+pub(super) fn taken(places: &Places, cluster: &LocalCluster) -> BTreeSet<u16> {
+    let others = LocalCluster::others(places);
+    let nodes = others.iter().chain([cluster]).flat_map(|it| &it.nodes);
+    nodes.flat_map(|node| [&node.endpoint, &node.peer]).filter_map(|it| of(it)).collect()
+}
+
+/// The ports for a new node: those that follow the last node's, or else any free ones that are not `taken`.
+pub(super) fn for_new_node(last_client_port: Option<u16>, taken: &BTreeSet<u16>) -> Outcome<Pair> {
     let is_free = |(client, peer): &Pair| {
         [*client, *peer].iter().all(|port| !taken.contains(port) && try_bind(*port).is_ok())
     };
@@ -49,16 +58,12 @@ pub(super) fn for_new_node(last_client_port: Option<u16>, taken: &[u16]) -> Outc
     let following = last_client_port.and_then(|last| from_base(last, 3).ok()).unwrap_or_default();
     match following.into_iter().skip(1).find(is_free) {
         Some(pair) => Ok(pair),
-        None => pick_besides(1, taken).map(|pairs| pairs[0]),
+        None => pick_free(1, taken).map(|pairs| pairs[0]),
     }
 }
 
-/// Finds unused ports for `count` nodes.
-pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
-    pick_besides(count, &[])
-}
-
-fn pick_besides(count: u8, taken: &[u16]) -> Outcome<Vec<Pair>> {
+/// Finds unused ports for `count` nodes, besides those that are `taken`.
+pub(super) fn pick_free(count: usize, taken: &BTreeSet<u16>) -> Outcome<Vec<Pair>> {
     let ceiling = ephemeral_min().max(FREE_MIN + BLOCK);
     let blocks = (ceiling - FREE_MIN) / BLOCK;
     let first = u16::try_from(std::process::id() % u32::from(blocks)).unwrap_or(0);
@@ -69,8 +74,8 @@ fn pick_besides(count: u8, taken: &[u16]) -> Outcome<Vec<Pair>> {
         free.extend(
             (from..from + BLOCK).filter(|port| !taken.contains(port) && try_bind(*port).is_ok()),
         );
-        if free.len() >= usize::from(count) * 2 {
-            return Ok(free.chunks_exact(2).take(count.into()).map(|p| (p[0], p[1])).collect());
+        if free.len() >= count * 2 {
+            return Ok(free.chunks_exact(2).take(count).map(|p| (p[0], p[1])).collect());
         }
     }
     Err(Failure::new(Code::PortInUse, "there are no free ports")
@@ -78,27 +83,40 @@ fn pick_besides(count: u8, taken: &[u16]) -> Outcome<Vec<Pair>> {
         .help("name a first port with --base-port"))
 }
 
-/// Fails if any of these ports is in use or not permitted. The error names the first such port.
-pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
-    for port in ports.iter().copied() {
-        if let Err(error) = try_bind(port) {
-            if error.kind() == io::ErrorKind::PermissionDenied {
-                let what = format!("listening on port {port} is not permitted");
-                return Err(Failure::new(Code::CannotListen, what)
-                    .help("choose ports from 1024 up, or free ones: holdfast up --base-port 0")
-                    .field("port", port));
-            }
-            let failure = Failure::new(Code::PortInUse, format!("port {port} is in use"))
-                .cause(format!("cannot listen on 127.0.0.1:{port}: {error}"))
-                .help(format!(
-                    "see who listens: ss -ltnp 'sport = :{port}'; or choose other ports: holdfast \
-                     up --base-port 0"
-                ))
-                .field("port", port);
-            return Err(failure);
-        }
-    }
-    Ok(())
+/// Fails if a port is not free that these stopped nodes need for their start. `up` is the command that takes free ports.
+pub(super) fn require_for<'a>(
+    cluster: &LocalCluster,
+    stopped: impl IntoIterator<Item = &'a LocalNode>,
+    up: &str,
+) -> Outcome<()> {
+    let is_direct = cluster.links == Links::Direct;
+    let own = stopped.into_iter().flat_map(|node| {
+        [Some(&node.endpoint), is_direct.then_some(&node.peer)].into_iter().flatten()
+    });
+    // The proxy listens on the peer ports of all nodes.
+    let proxied = cluster.nodes.iter().filter(|_| !is_direct && !cluster.network_runs());
+    let all = own.map(|it| of(it)).chain(proxied.map(|node| of(&node.peer)));
+    all.flatten().try_for_each(|port| require_free(port, up))
+}
+
+fn require_free(port: u16, up: &str) -> Outcome<()> {
+    let Err(error) = try_bind(port) else { return Ok(()) };
+    let failure = if error.kind() == io::ErrorKind::PermissionDenied {
+        Failure::new(Code::CannotListen, format!("listening on port {port} is not permitted"))
+            .help(format!("choose ports from 1024 up, or free ones: {up}"))
+    } else {
+        Failure::new(Code::PortInUse, format!("port {port} is in use"))
+            .cause(format!("cannot listen on 127.0.0.1:{port}: {error}"))
+            .help(format!(
+                "see who listens: ss -ltnp 'sport = :{port}'; or choose other ports: {up}"
+            ))
+    };
+    Err(failure.field("port", port))
+}
+
+/// The command that starts a cluster, at free ports if its own are taken.
+pub(super) fn up_at_free(places: &Places) -> String {
+    format!("holdfast up --base-port 0{}", places.name_flag())
 }
 
 /// The port of `HOST:PORT`.
@@ -131,8 +149,8 @@ mod tests {
 
     #[test]
     fn a_new_node_leaves_the_ports_of_stopped_nodes() {
-        let (client, peer) = for_new_node(None, &[]).unwrap();
-        let other = for_new_node(Some(client - STEP), &[client, peer]).unwrap();
+        let (client, peer) = for_new_node(None, &BTreeSet::new()).unwrap();
+        let other = for_new_node(Some(client - STEP), &[client, peer].into()).unwrap();
         assert!(![client, peer].contains(&other.0) && ![client, peer].contains(&other.1));
     }
 
@@ -140,16 +158,16 @@ mod tests {
     fn a_port_in_use_is_named() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
-        let failure = require_free(&[port]).unwrap_err();
+        let failure = require_free(port, "").unwrap_err();
         assert_eq!(failure.code, Code::PortInUse);
         assert_eq!(failure.what, format!("port {port} is in use"));
     }
 
     #[test]
     fn free_ports_are_free_and_differ() {
-        let pairs = pick_free(9).unwrap();
+        let pairs = pick_free(9, &BTreeSet::new()).unwrap();
         let mut all: Vec<u16> = pairs.iter().flat_map(|(a, b)| [*a, *b]).collect();
-        require_free(&all).unwrap();
+        all.iter().for_each(|port| require_free(*port, "").unwrap());
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), 18);

@@ -1,4 +1,5 @@
 //! `holdfast ps`: lists the nodes and masters of the local cluster, with their process state and network links.
+//! Without a default cluster, it lists the named ones.
 
 use holdfast_network::Rules;
 use serde_json::{Value, json};
@@ -6,11 +7,18 @@ use serde_json::{Value, json};
 use super::network::text::{node_json, of_node};
 use super::{masters, network};
 use crate::cluster::local::{Links, LocalCluster, LocalMaster, LocalNode, Places};
-use crate::output::{Format, Outcome, Output, Table, or_dash, shell};
+use crate::output::{Format, Outcome, Output, Table, or_dash, print_line, shell};
 
 const SCHEMA: &str = "holdfast.ps/v1";
 
 pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
+    if output.format == Format::Text && places.name.is_default() && !places.state_file().exists() {
+        let others = LocalCluster::others(places);
+        if !others.is_empty() {
+            list_clusters(&others, output);
+            return Ok(());
+        }
+    }
     let cluster = LocalCluster::require(places)?;
     let rules = network::rules(places, &cluster).await;
     let all: Vec<u64> = cluster.nodes.iter().map(|node| node.id).collect();
@@ -35,6 +43,17 @@ pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     let json = json!({ "schema": SCHEMA, "nodes": rows });
     output.answer_lines(text.lines(), || masters::add_json(json, places, &masters));
     Ok(())
+}
+
+/// Lists the named clusters in place of the default one. JSON describes one cluster, so scripts get an error instead.
+fn list_clusters(clusters: &[LocalCluster], output: Output) {
+    let rows = clusters.iter().map(|cluster| {
+        let running = format!("{} of {}", cluster.running_endpoints().len(), cluster.nodes.len());
+        [cluster.name.clone(), running, cluster.endpoints().join(",")]
+    });
+    let table = Table::new(&["CLUSTER", "RUNNING", "ENDPOINTS"], rows);
+    table.text().lines().for_each(print_line);
+    output.note("None is called default. For the nodes of one: holdfast ps --name NAME");
 }
 
 fn masters_table(masters: &[LocalMaster]) -> Table {

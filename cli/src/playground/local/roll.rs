@@ -7,22 +7,28 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::faults::Faults;
+use super::launch::Launch;
 use super::nodes::{start_one, stop_one};
+use super::patience::PATIENCE;
 use super::ready::until_healthy;
+use super::survey::{Standing, Survey};
 use crate::cluster::Probe;
-use crate::cluster::local::{LocalCluster, Places, chosen};
+use crate::cluster::local::{LocalCluster, LocalNode, Places, chosen};
 use crate::cluster::status::Assessment;
 use crate::output::{Code, Failure, Outcome, Output, Progress};
-use crate::words::{human, millis};
+use crate::words::{human, millis, node_name};
 
 pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
     let (began, cluster) = (Instant::now(), LocalCluster::require(places)?);
     let probe = Probe::new(&chosen::choose(places, &cluster)?);
+    chosen::stopped().map_or(Ok(()), Err)?;
+    Faults::injected(places).await.announce(output);
     let Assessment { leader, can_lose, .. } = healthy(&probe, timeout, output).await?;
+    let mut nodes = nodes_to_restart(places, output).await?;
     if can_lose == 0 {
         output.note("This cluster has no spare, so writes pause while a node restarts.");
     }
-    let mut nodes = cluster.nodes;
     // Restart the leader last, so that leadership moves only once.
     nodes.sort_by_key(|node| Some(node.id) == leader);
     for (done, node) in nodes.iter().enumerate() {
@@ -45,6 +51,20 @@ pub(super) async fn run(places: &Places, timeout: Duration, output: Output) -> O
         || json!({ "schema": "holdfast.local.roll/v1", "nodes": names, "took_ms": millis(took) }),
     );
     Ok(())
+}
+
+/// The running members. Takes removed nodes off the list, and fails if a member could not start again.
+async fn nodes_to_restart(places: &Places, output: Output) -> Outcome<Vec<LocalNode>> {
+    let survey = Survey::ask(places, PATIENCE).await?;
+    Launch::new(places, None, output).retire_removed(&survey).await?;
+    survey.require_data(places, &survey.cluster.nodes)?;
+    for member in survey.outside(survey.members()) {
+        let name = node_name(member.node_id);
+        output
+            .note(&format!("{name} is not restarted, because this local cluster does not run it"));
+    }
+    let nodes = survey.nodes(&[Standing::Member, Standing::HalfJoined]).into_iter();
+    Ok(nodes.filter(|node| node.pid().is_some()).cloned().collect())
 }
 
 async fn healthy(probe: &Probe, timeout: Duration, output: Output) -> Outcome<Assessment> {

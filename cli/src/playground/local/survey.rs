@@ -13,13 +13,16 @@ use std::time::Duration;
 use holdfast_node::diagnosis::are_forked;
 use holdfast_node::store::Identity;
 
-use super::ready::NAMESPACE;
+use super::ready::{NAMESPACE, of_cluster};
 use super::spawn::Start;
-use crate::cluster::Connection;
 use crate::cluster::local::{LocalCluster, LocalNode, Places, ProcessState};
-use crate::cluster::probe::{Member, NODE_WITHIN};
+use crate::cluster::probe::{self, Member, NODE_WITHIN, Seen};
+use crate::cluster::{Connection, Probe};
 use crate::output::{Code, Failure, Outcome, shell};
 use crate::words::{listed, node_name};
+
+/// How long a command waits for a quorum that may not exist. This leaves time for an election.
+pub(super) const ELECTION_WITHIN: Duration = Duration::from_secs(10);
 
 /// What a node of the state file really is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,12 +112,36 @@ impl Survey {
         let running = survey.cluster.running_endpoints();
         if running.is_empty() {
             let what = format!("no node of the local cluster {} is running", places.name);
-            return Err(Failure::new(Code::NotRunning, what)
-                .help(format!("start it first: holdfast up{}", places.name_flag())));
+            let is_stopped = survey.cluster.is_stopped();
+            return Err(Failure::new(
+                if is_stopped { Code::NotRunning } else { Code::Unreachable },
+                what,
+            )
+            .help(format!("start it first: holdfast up{}", places.name_flag())));
         }
         let connection = Connection::to(running, NAMESPACE, within.max(NODE_WITHIN));
         let members = connection.call(connection.client.cluster().members()).await?.members;
         Ok(Survey { members: Some(members), ..survey })
+    }
+
+    /// Like [`Survey::ask`], for a command on one node that must also work without a quorum. Asks for the members only
+    /// if a running node does not list that node.
+    pub(super) async fn about(places: &Places, id: u64) -> Outcome<Survey> {
+        let survey = Survey::of(LocalCluster::require(places)?);
+        let (node, running) = (survey.cluster.node(id)?, survey.cluster.running_endpoints());
+        let is_settled = |seen: &BTreeMap<String, Seen>, has_all| {
+            has_all || probe::leader(&of_cluster(&running, seen)).is_some_and(|it| it.ready)
+        };
+        let seen = Probe::eager(&running).until(NODE_WITHIN, is_settled).await;
+        let misses = |members: &[Member]| {
+            !members.is_empty()
+                && standing(node, survey.stored(node), None, Some(members)) == Standing::Removed
+        };
+        if !of_cluster(&running, &seen).iter().any(|status| misses(&status.members)) {
+            return Ok(survey);
+        }
+        // Without a quorum, the node may be a new voter that is needed for one.
+        Ok(Survey::ask(places, ELECTION_WITHIN).await.unwrap_or(survey))
     }
 
     pub(super) fn standing(&self, node: &LocalNode) -> Standing {
@@ -137,24 +164,31 @@ impl Survey {
             && self.standing(node) != Standing::Foreign
     }
 
-    /// Whether the node starts before there is a leader: it may be needed for a quorum, or it forms the cluster.
-    pub(super) fn starts_first(&self, node: &LocalNode) -> bool {
-        self.has_data(node) || self.start_of(node) == Start::Form
+    /// Whether any node has its data.
+    pub(super) fn has_any_data(&self) -> bool {
+        self.cluster.nodes.iter().any(|node| self.has_data(node))
     }
 
-    /// How the node enters its cluster.
-    pub(super) fn start_of(&self, node: &LocalNode) -> Start {
-        let is_new =
-            |it: &LocalNode| self.standing(it) == Standing::HalfJoined && !self.has_data(it);
-        let all = &self.cluster.nodes;
-        if all.first() == Some(node) && all.iter().all(is_new) {
+    /// Whether the node starts before there is a leader: it may be needed for a quorum, or it forms the cluster.
+    pub(super) fn starts_first(&self, node: &LocalNode) -> bool {
+        self.has_data(node) || self.forms(node)
+    }
+
+    /// How the node enters its cluster. `starts` says which stopped nodes start with it.
+    pub(super) fn start_of(&self, node: &LocalNode, starts: impl Fn(&LocalNode) -> bool) -> Start {
+        if self.forms(node) {
             return Start::Form;
         }
-        let mut others = Vec::from_iter(all.iter().filter(|it| it.id != node.id));
+        let mut others = Vec::from_iter(self.cluster.nodes.iter().filter(|it| it.id != node.id));
         // The node asks them in turn, and waits for each that is frozen or has no cluster.
         others.sort_by_key(|it| (!self.has_data(it), it.state() != ProcessState::Running));
         if node.joined || (self.has_data(node) && !others.iter().any(|it| self.has_data(it))) {
             return Start::Existing;
+        }
+        // Another cluster may listen at the ports of a node that stays stopped, and would accept a new node.
+        let will_run = |it: &&LocalNode| it.pid().is_some() || starts(it);
+        if others.iter().any(will_run) {
+            others.retain(will_run);
         }
         // Told to join, members also find each other at new ports.
         Start::Join(others.into_iter().map(|it| it.endpoint.clone()).collect())
@@ -210,13 +244,20 @@ impl Survey {
                 "a node's directory must have that node's name and cluster; move {} away",
                 shell::path(&first.data_dir)
             ))
-        } else if self.cluster.nodes.iter().any(|node| self.has_data(node)) {
+        } else if self.has_any_data() {
             failure.help(format!(
                 "put its directory back, or remove it while the others have a quorum: holdfast members remove {name}{flag}"
             ))
         } else {
             failure.help(moved_help(places))
         })
+    }
+
+    /// Whether the node is the first of a cluster that does not exist yet.
+    fn forms(&self, node: &LocalNode) -> bool {
+        let is_new =
+            |it: &LocalNode| self.standing(it) == Standing::HalfJoined && !self.has_data(it);
+        self.cluster.nodes.first() == Some(node) && self.cluster.nodes.iter().all(is_new)
     }
 
     /// What is wrong with the directory of a foreign or gone node.

@@ -34,7 +34,7 @@ impl FromStr for Target {
 }
 
 pub(super) async fn kill(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
-    for running in Found::all_running(places, targets).await? {
+    for running in Found::all_running(places, targets, output).await? {
         match &running {
             Found::Node(node) => nodes::kill_quietly(places, node).await?,
             Found::Master(_) => running.process().kill().await?,
@@ -45,7 +45,7 @@ pub(super) async fn kill(places: &Places, targets: &[Target], output: Output) ->
 }
 
 pub(super) async fn stop(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
-    for running in Found::all_running(places, targets).await? {
+    for running in Found::all_running(places, targets, output).await? {
         running.stop(places, output).await?;
         running.process().say(output, "stopped");
     }
@@ -54,14 +54,18 @@ pub(super) async fn stop(places: &Places, targets: &[Target], output: Output) ->
 
 pub(super) async fn start(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
     let stopped = targets.iter().map(|target| Found::stopped(places, target));
-    for found in distinct(stopped.collect::<Outcome<_>>()?) {
+    let stopped = distinct(stopped.collect::<Outcome<_>>()?);
+    require_startable(places, &stopped, output).await?;
+    for found in stopped {
         found.start(places, output).await?.say(output, "started");
     }
     Ok(())
 }
 
 pub(super) async fn restart(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
-    for running in Found::all_running(places, targets).await? {
+    let all = Found::all_running(places, targets, output).await?;
+    require_startable(places, &all, output).await?;
+    for running in all {
         running.stop(places, output).await?;
         let (name, flag) = (running.process().name, places.name_flag());
         let stays = format!("{name} was stopped; see whether it runs again: holdfast ps{flag}");
@@ -72,7 +76,7 @@ pub(super) async fn restart(places: &Places, targets: &[Target], output: Output)
 }
 
 pub(super) async fn pause(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
-    for running in Found::all_running(places, targets).await? {
+    for running in Found::all_running(places, targets, output).await? {
         running.process().pause().await?;
         running.process().say(output, "paused");
     }
@@ -82,7 +86,9 @@ pub(super) async fn pause(places: &Places, targets: &[Target], output: Output) -
 /// Resumes the targets, or all that are frozen.
 pub(super) async fn resume(places: &Places, targets: &[Target], output: Output) -> Outcome<()> {
     let paused: Vec<Process> = match targets {
-        [_, ..] => Found::all_running(places, targets).await?.iter().map(Found::process).collect(),
+        [_, ..] => {
+            Found::all_running(places, targets, output).await?.iter().map(Found::process).collect()
+        }
         [] => {
             let (cluster, masters) =
                 (LocalCluster::require(places)?, LocalMaster::load_all(places)?);
@@ -113,6 +119,15 @@ pub(super) fn master(places: &Places, name: &str) -> Outcome<LocalMaster> {
     })
 }
 
+async fn require_startable(places: &Places, all: &[Found], output: Output) -> Outcome<()> {
+    for found in all {
+        if let Found::Node(node) = found {
+            nodes::require_startable(places, node.id, output).await?;
+        }
+    }
+    Ok(())
+}
+
 fn distinct(mut all: Vec<Found>) -> Vec<Found> {
     let mut names = BTreeSet::new();
     all.retain(|found| names.insert(found.process().name));
@@ -120,9 +135,19 @@ fn distinct(mut all: Vec<Found>) -> Vec<Found> {
 }
 
 impl Found {
-    async fn all_running(places: &Places, targets: &[Target]) -> Outcome<Vec<Found>> {
+    async fn all_running(
+        places: &Places,
+        targets: &[Target],
+        output: Output,
+    ) -> Outcome<Vec<Found>> {
         let mut all = Vec::new();
         for target in targets {
+            // A stopped node gets the advice to start it, which must be possible.
+            if let Target::Node(NodeRef::Id(id)) = target
+                && LocalCluster::require(places)?.node(*id)?.pid().is_none()
+            {
+                nodes::require_startable(places, *id, output).await?;
+            }
             all.push(match target {
                 Target::Node(node) => Found::Node(nodes::running(places, *node).await?),
                 Target::Master(name) => match master(places, name)? {
@@ -147,7 +172,7 @@ impl Found {
         };
         match found.process() {
             process if process.state() == ProcessState::Stopped => Ok(found),
-            process => Err(nodes::already_running(places, &process.name)),
+            process => Err(nodes::already_running(places, &process)),
         }
     }
 

@@ -205,6 +205,16 @@ fn its_commands_reach_no_other_cluster_at_its_ports() -> anyhow::Result<()> {
     transcript("local_ports.txt")
 }
 
+#[test]
+fn several_run_side_by_side() -> anyhow::Result<()> {
+    transcript("local_several.txt")
+}
+
+#[test]
+fn its_errors_advise_what_works() -> anyhow::Result<()> {
+    transcript("local_advice.txt")
+}
+
 fn transcript(name: &str) -> anyhow::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let script = here.join("../scripts/cluster");

@@ -14,11 +14,13 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::result::{Failover, check_refused};
-use crate::cluster::local::{LocalCluster, Places, chosen};
+use crate::cluster::local::{Places, chosen};
 use crate::cluster::{CallArgs, Connection, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress, print_line};
+use crate::playground::local::faults::Faults;
 use crate::playground::local::patience::{PATIENCE, patiently};
 use crate::playground::local::ready::NAMESPACE;
+use crate::playground::local::survey::{ELECTION_WITHIN, Survey};
 use crate::system::program;
 use crate::words::parse_duration;
 
@@ -49,14 +51,11 @@ pub(crate) struct StandInArgs {
 
 /// `holdfast local failover` without local masters.
 pub(super) async fn run(places: &Places, ttl: Duration, output: Output) -> Outcome<()> {
-    let cluster = LocalCluster::require(places)?;
-    // No patience brings back a stopped node.
-    let running = cluster.nodes.iter().filter_map(|node| node.pid()).count();
-    if running <= cluster.nodes.len() / 2 {
-        return Err(Failure::new(Code::DemoFailed, format!("{OWNER} cannot claim {SOURCE}"))
-            .cause(format!("{running} of {} nodes run, which is no majority", cluster.nodes.len()))
-            .help(format!("start them: holdfast up{}", places.name_flag())));
-    }
+    // No patience brings back a quorum that the user has taken away.
+    let within = Faults::of(places).await.sentence().map_or(PATIENCE, |_| ELECTION_WITHIN);
+    let waiting = Progress::start(output, "waiting for a quorum");
+    let cluster = Survey::ask(places, within).await?.cluster;
+    drop(waiting);
     let (endpoints, flag) = (chosen::choose(places, &cluster)?, places.name_flag());
     output.note(&format!(
         "this is a demonstration with temporary masters in the namespace {NAMESPACE}; it leaves your masters alone"

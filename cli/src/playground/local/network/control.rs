@@ -63,24 +63,29 @@ pub(crate) async fn ask(places: &Places, order: &Order) -> Outcome<Rules> {
     };
     match asked {
         Ok(Ok(Answer { rules, error: None })) => Ok(rules),
-        Ok(Ok(Answer { error: Some(error), .. })) => Err(refused(order, error)),
+        Ok(Ok(Answer { error: Some(error), .. })) => Err(refused(places, order, error)),
         Ok(Err(error)) => Err(silent(error.to_string())),
         Err(_) => Err(silent(format!("no answer within {} s", OBEY_WITHIN.as_secs()))),
     }
 }
 
 /// The error for a request that was invalid or could not be executed.
-fn refused(order: &Order, error: String) -> Failure {
+fn refused(places: &Places, order: &Order, error: String) -> Failure {
+    let flag = places.name_flag();
     match order {
         Order::Routes(_) => {
             Failure::new(Code::PortInUse, "the local network cannot listen for a node")
                 .cause(error)
-                .help("see who listens there: ss -ltnp; or take other ports: up --base-port 0")
+                .help(format!(
+"see who listens there: ss -ltnp; or take other ports: holdfast down{flag} && holdfast up --base-port 0{flag}"
+))
         }
         Order::Partition(_) | Order::Cut(..) | Order::Slow(..) | Order::Heal | Order::Show => {
             Failure::new(Code::NoNetwork, "the local network refuses that")
                 .cause(error)
-                .help("if it was started by another version: holdfast down, then holdfast up")
+                .help(format!(
+"if it was started by another version: holdfast down{flag} && holdfast up{flag}"
+))
         }
     }
 }

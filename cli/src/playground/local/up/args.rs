@@ -32,8 +32,8 @@ pub(crate) struct UpArgs {
     pub(crate) masters: u8,
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,
-    /// Client port of the first node; 0 picks free ports. A node's peer port is its client port plus 1, and each
-    /// further node adds 10 [default: 7480 for a new cluster]
+    /// Client port of the first node; 0 picks free ports, also for stopped nodes whose ports are taken. A node's peer
+    /// port is its client port plus 1, and each further node adds 10 [default: 7480 for a new cluster]
     #[arg(long)]
     pub(crate) base_port: Option<u16>,
     /// Data directory, with one subdirectory for each node
@@ -72,6 +72,20 @@ impl UpArgs {
     fn links(&self) -> Links {
         if self.direct { Links::Direct } else { Links::Network }
     }
+
+    /// This command with `--base-port 0`.
+    fn at_free_ports(&self, places: &Places) -> String {
+        let users = self.allow_user.join(",");
+        let flags = [
+            Some(ports::up_at_free(places)),
+            self.nodes.map(|count| format!("-n {count}")),
+            (self.masters > 0).then(|| format!("--masters {}", self.masters)),
+            self.data_dir.as_ref().map(|dir| format!("--data-dir {}", shell::path(dir))),
+            self.direct.then(|| "--direct".to_owned()),
+            (!users.is_empty()).then(|| shell::option("--allow-user", &users)),
+        ];
+        Vec::from_iter(flags.into_iter().flatten()).join(" ")
+    }
 }
 
 /// Returns the cluster to start: the `known` one, or else a new one. Fails if it cannot start.
@@ -86,7 +100,7 @@ pub(super) fn cluster_to_start(
         None => new_cluster(places, args)?,
     });
     let LocalCluster { nodes, data_dir, .. } = &survey.cluster;
-    if survey.is_inside_a_node() && !nodes.iter().any(|node| survey.has_data(node)) {
+    if survey.is_inside_a_node() && !survey.has_any_data() {
         return Err(inside_a_node(places, data_dir, is_new));
     }
     survey.require_nodes(places)?;
@@ -94,8 +108,31 @@ pub(super) fn cluster_to_start(
     if is_new || !nodes.iter().any(|node| survey.starts_first(node)) {
         survey.require_data(places, nodes)?;
     }
-    require_ports(&survey.cluster)?;
     Ok(survey)
+}
+
+/// Returns the cluster at ports that it can start on. If one is taken, `--base-port 0` moves all stopped nodes.
+pub(super) fn with_ports(places: &Places, survey: &Survey, args: &UpArgs) -> Outcome<LocalCluster> {
+    let (mut cluster, up) = (survey.cluster.clone(), args.at_free_ports(places));
+    let is_stopped = |node: &LocalNode| node.pid().is_none();
+    let require = |cluster: &LocalCluster, up: &str| {
+        ports::require_for(cluster, cluster.nodes.iter().filter(|it| is_stopped(it)), up)
+    };
+    match require(&cluster, &up) {
+        Err(_) if args.base_port == Some(0) => {}
+        checked => return checked.map(|()| cluster),
+    }
+    let taken = ports::taken(places, &cluster);
+    let stopped = Vec::from_iter(cluster.nodes.iter_mut().filter(|it| is_stopped(it)));
+    let pairs = ports::pick_free(stopped.len(), &taken)?;
+    for (node, (client_port, peer_port)) in stopped.into_iter().zip(pairs) {
+        node.move_to(client_port, peer_port);
+        // It has to tell the others its address. A node that has lost its data must still count as lost.
+        node.joined &= !survey.has_data(node);
+    }
+    // A new proxy also needs the peer ports of the nodes that run.
+    require(&cluster, &format!("holdfast down{} && {up}", places.name_flag()))?;
+    Ok(cluster)
 }
 
 /// Returns the other users that the cluster is to serve. While any of its processes runs, they stay as they are.
@@ -160,7 +197,7 @@ fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
             .help("leave out --nodes, or choose another --data-dir"));
     }
     let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
-        0 => ports::pick_free(count)?,
+        0 => ports::pick_free(count.into(), &ports::taken(places, &cluster))?,
         base => ports::from_base(base, count)?,
     };
     let mut stored = stored.into_iter();
@@ -237,25 +274,6 @@ fn resizing(places: &Places, nodes: usize, args: &UpArgs, failure: Failure) -> F
     failure.and_help(format!(
         "{change} {count} while it runs, one at a time: holdfast {command}{flag}"
     ))
-}
-
-/// Checks that the ports of the stopped nodes are free.
-fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
-    let stopped = cluster.nodes.iter().filter(|node| node.state() == ProcessState::Stopped);
-    let wanted: Vec<u16> = match cluster.links {
-        // Each node listens on both of its ports.
-        Links::Direct => stopped
-            .flat_map(|node| [&node.endpoint, &node.peer])
-            .filter_map(|a| ports::of(a))
-            .collect(),
-        // A running proxy already holds the peer ports, so check those ports only if the proxy is not running yet.
-        Links::Network => {
-            let peers = cluster.nodes.iter().filter(|_| !cluster.network_runs());
-            let peers = peers.map(|node| &node.peer);
-            stopped.map(|node| &node.endpoint).chain(peers).filter_map(|a| ports::of(a)).collect()
-        }
-    };
-    ports::require_free(&wanted)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 pub(crate) use args::UpArgs;
 
+use super::faults::Faults;
 use super::launch::{Launch, Refused};
 use super::ready;
 use super::report::{NodeLine, Report};
@@ -50,15 +51,23 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     let lock = Lock::take(places).await?;
     let known = LocalCluster::load(places)?;
     let is_new = known.is_none();
-    let survey = args::cluster_to_start(places, known, args)?;
+    let survey = match args::cluster_to_start(places, known, args) {
+        Err(failure) if failure.code == Code::AlreadyUp => {
+            return Err(Faults::injected(places).await.mention(failure));
+        }
+        survey => survey?,
+    };
+    let mut cluster = args::with_ports(places, &survey, args)?;
+    let moved = cluster.nodes.iter().filter(|node| !survey.cluster.nodes.contains(node));
+    let moved = Vec::from_iter(moved.map(LocalNode::name));
     users_file::save(places, args::users_to_allow(places, &survey.cluster, args)?, &lock)?;
-    announce(&survey, output);
-    let mut cluster = survey.cluster.clone();
+    announce(&survey, &moved, output);
     cluster.save(places, &lock)?;
     let (deadline, is_fixed) = (begin + args.timeout, args.is_timeout_fixed);
     let mut launch = Launch { places, output, deadline, is_fixed, started: Vec::new() };
     let started = launch.start(&mut cluster, &lock, Survey::starts_first).await;
     drop(lock);
+    Faults::injected(places).await.announce(output);
     let what = format!("waiting for {}", counted(cluster.nodes.len(), "node"));
     let (begun, keeps_size) = (is_new.then_some(cluster.nodes), is_new && args.nodes.is_some());
     let (mut up, waiting) =
@@ -73,6 +82,10 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     };
     drop(waiting);
     let took = begin.elapsed();
+    if moved.len() == cluster.nodes.len() {
+        // A master that still runs knows only the old ports.
+        masters::stop(places, &LocalMaster::load_all(places)?).await?;
+    }
     masters::start_all(places, args.masters, output).await?;
     Ok(Report {
         places: places.clone(),
@@ -85,8 +98,12 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
 }
 
 /// Says what the user may not expect of this start.
-fn announce(survey: &Survey, output: Output) {
+fn announce(survey: &Survey, moved: &[String], output: Output) {
     let LocalCluster { nodes, data_dir, .. } = &survey.cluster;
+    if !moved.is_empty() {
+        let names = listed(moved, "and");
+        output.note(&format!("moving {names} to free ports, because an old port is in use"));
+    }
     if survey.is_inside_a_node() {
         let dir = data_dir.display();
         output.note(&format!("{dir} also has the data of a single node, which is not served"));
@@ -153,8 +170,9 @@ impl Up<'_> {
     }
 
     /// Undoes the start of a new cluster, or adds to the error what stays. `found` is the survey before the start.
-    async fn fail(&mut self, found: &Survey, mut failure: Failure) -> Failure {
+    async fn fail(&mut self, found: &Survey, failure: Failure) -> Failure {
         let places = self.launch.places;
+        let mut failure = Faults::injected(places).await.explain(failure);
         if failure.code == Code::NotReady
             && let Ok(cluster) = LocalCluster::require(places)
         {
