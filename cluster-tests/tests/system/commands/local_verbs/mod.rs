@@ -1,8 +1,14 @@
-//! Runs random verbs on a local cluster, with interrupts, moved directories and nodes that join by address.
+//! Runs random verbs on a local cluster, with interrupts, faults, moved directories, nodes that join by address, and a
+//! second cluster.
 //!
 //! After each verb, what it has reported must agree with `members`, `ps`, the processes and the disk. While there is a
-//! quorum, every acknowledged value must be served. `HOLDFAST_SEED` is a seed or a range, such as `0..100`.
+//! quorum, every acknowledged value must be served. Where an error advises a command, the test runs it, and the verb must
+//! then succeed. `HOLDFAST_SEED` is a seed or a range, such as `0..100`.
 // guarantee: careful-commands
+
+mod advice;
+mod faults;
+mod neighbour;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,6 +26,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
+use advice::{HASTY, PATIENT};
+
 /// The length of a sequence.
 const VERBS: usize = 10;
 /// No node joins a cluster of this size.
@@ -36,7 +44,7 @@ fn what_a_verb_reports_is_so() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A user with one local cluster, and what the commands have told that user.
+/// A user with a local cluster, and what the commands have told that user.
 struct Site {
     /// The node that has joined by address.
     outsider: Option<Outsider>,
@@ -54,6 +62,7 @@ struct Site {
     written: u32,
     /// All nodes that were seen as voters.
     voters: BTreeSet<String>,
+    neighbour: neighbour::State,
     _scratch: tempfile::TempDir,
 }
 
@@ -83,16 +92,21 @@ impl Site {
             has_quorum: false,
             written: 0,
             voters: BTreeSet::new(),
+            neighbour: neighbour::State::Absent,
             _scratch: scratch,
         })
     }
 
     fn play(&mut self) -> anyhow::Result<()> {
         for _ in 0..VERBS {
-            match (self.has_quorum, self.rng.random_range(0..10)) {
+            match (self.has_quorum, self.rng.random_range(0..17)) {
                 (false, 0..=2) => self.interrupt_up()?,
+                (false, 3..=6) | (true, 10) => self.change_neighbour()?,
+                (false, 7..=8) | (true, 11) => self.start()?,
+                (true, 12) => self.roll()?,
+                (true, 13..=15) => self.disturb()?,
                 (false, _) | (true, 0) => self.up()?,
-                (true, 1) => self.down()?,
+                (true, 1 | 16) => self.down()?,
                 (true, 2) => self.move_data()?,
                 (true, 3) => self.kill()?,
                 (true, verb @ 4..=7) if self.members()?.len() < MEMBERS_MAX => match verb {
@@ -115,6 +129,7 @@ impl Site {
             let listed = self.ps()?.into_values().filter_map(|node| node["pid"].as_u64());
             Ok(listed.collect::<BTreeSet<_>>() == self.processes()?)
         })?;
+        self.check_neighbour()?;
         if !self.has_quorum {
             return Ok(());
         }
@@ -129,19 +144,17 @@ impl Site {
     }
 
     fn up(&mut self) -> anyhow::Result<()> {
-        let (line, began) = (format!("up{} --timeout 50s -o json", self.flags), Instant::now());
-        let mut ended = self.run(&line)?;
-        // The local cluster of another test may have picked the ports of a stopped node.
-        while ended.stderr.contains("port-in-use") && began.elapsed() < 3 * HANG {
-            std::thread::sleep(millis(2_000));
-            ended = self.run(&line)?;
-        }
+        // Only a stopped cluster can change its links.
+        let is_direct = self.rng.random_bool(0.3) && self.processes()?.is_empty();
+        let flags = std::mem::take(&mut self.flags) + if is_direct { " --direct" } else { "" };
+        let ended = self.insist(&format!("up{flags} -o json"), Some(PATIENT))?;
         self.has_quorum = true;
+        if flags.contains("--base-port 0") {
+            self.check_ports_differ()?;
+        }
         if ended.code != Some(0) {
-            ensure!(ended.stderr.contains("already-up"), "{ended:?}");
             return Ok(());
         }
-        self.flags.clear();
         let (report, listed, mut members) = (ended.json()?, self.ps()?, self.members()?);
         ensure!(report["voters"] == members.len(), "{report} but {members:?}");
         let reported = rows(&report["nodes"])?;
@@ -170,7 +183,7 @@ impl Site {
     fn interrupt_up(&mut self) -> anyhow::Result<()> {
         self.interrupt(&format!("up{}", self.flags))?;
         // The size of a cluster with removed nodes is not the one that it began with.
-        if self.user.run("ps")?.code == Some(0) {
+        if !self.ps()?.is_empty() {
             self.flags.clear();
         }
         Ok(())
@@ -213,9 +226,54 @@ impl Site {
         Ok(())
     }
 
+    /// Starts a stopped node that has been a voter. If it is known to be removed, it must be refused and left out.
+    fn start(&mut self) -> anyhow::Result<()> {
+        let mut stopped = self.ps()?;
+        stopped.retain(|name, node| node["pid"].is_null() && self.voters.contains(name));
+        let Ok(name) = self.pick(&stopped) else { return self.up() };
+        let is_member = match self.has_quorum {
+            true => Some(self.members()?.contains_key(&name)),
+            false => None,
+        };
+        let line = format!("local start {name}");
+        let ended = self.run(&line)?;
+        let is_refused = ended.stderr.contains("error[removed]");
+        // The advice for a node that was removed is a join, which needs a quorum.
+        let is_advised = !is_refused || self.has_quorum;
+        if ended.code != Some(0) && is_advised {
+            self.follow(&ended)?;
+        }
+        let listed = self.ps()?;
+        ensure!(!is_refused || !listed.contains_key(&name), "{name} is still listed");
+        if let Some(is_member) = is_member {
+            let runs = listed.get(&name).is_some_and(|node| node["state"] == "running");
+            ensure!(runs == is_member && (runs || ended.code != Some(0)), "{listed:?}");
+        }
+        Ok(())
+    }
+
+    fn roll(&mut self) -> anyhow::Result<()> {
+        let (members, before) = (self.members()?, self.ps()?);
+        let lacks_member =
+            before.iter().any(|(name, node)| members.contains_key(name) && node["pid"].is_null());
+        let timeout = if lacks_member { HASTY } else { PATIENT };
+        self.insist("local roll", Some(timeout))?.ok()?;
+        let members = self.members()?;
+        for (name, node) in self.ps()? {
+            if members.contains_key(&name) {
+                let is_new = before.get(&name).is_none_or(|old| old["pid"] != node["pid"]);
+                ensure!(is_new, "{name} was not restarted");
+                self.check_node(&node, &members)?;
+            } else {
+                ensure!(!self.voters.contains(&name), "{name} was removed, and is still listed");
+            }
+        }
+        Ok(())
+    }
+
     fn join(&mut self) -> anyhow::Result<()> {
-        let (ended, earlier) = (self.run("local join --timeout 50s -o json")?, self.voters.clone());
-        ensure!(ended.code == Some(0), "{ended:?}");
+        let earlier = self.voters.clone();
+        let ended = self.insist("local join -o json", Some(PATIENT))?;
         let node = &ended.json()?["node"];
         ensure!(!earlier.contains(text(&node["node"])), "{node} has an old id");
         let members = self.members()?;
@@ -284,8 +342,9 @@ impl Site {
     }
 
     fn run(&mut self, line: &str) -> anyhow::Result<Ended> {
-        let ended = self.user.run(line)?;
-        let said = if line.ends_with("json") { "" } else { &ended.stdout };
+        // A roll waits several times.
+        let ended = Ended::of(self.user.command(holdfast()?).args(line.split(' ')), 5 * HANG)?;
+        let said = if line.contains("-o json") { "" } else { &ended.stdout };
         self.journal += &format!("$ {line}\n{said}{}", ended.stderr);
         Ok(ended)
     }
@@ -324,12 +383,19 @@ impl Site {
         self.root.join(self.moves.to_string())
     }
 
+    /// The endpoints of the running nodes. The second cluster may have those of the others.
     fn endpoints(&self) -> anyhow::Result<String> {
-        Ok(Vec::from_iter(self.ps()?.values().map(|node| text(&node["endpoint"]))).join(","))
+        let listed = self.ps()?;
+        let running = listed.values().filter(|node| node["state"] == "running");
+        Ok(Vec::from_iter(running.map(|node| text(&node["endpoint"]))).join(","))
     }
 
     fn ps(&self) -> anyhow::Result<Rows> {
-        match self.user.run("ps -o json")? {
+        self.ps_of("default")
+    }
+
+    fn ps_of(&self, cluster: &str) -> anyhow::Result<Rows> {
+        match self.user.run(&format!("ps -o json --name {cluster}"))? {
             ended if ended.stderr.contains("no-local-cluster") => Ok(Rows::new()),
             ended => rows(&ended.json()?["nodes"]),
         }
