@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { appendFileSync } from "node:fs";
+import { appendFileSync, existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 
 import axe from "axe-core";
@@ -36,6 +36,8 @@ async function open(address, options = {}) {
 // The heading of the card that a person sees.
 const verdict = async (page) => (await page.locator("#word:visible, #lost:visible").allTextContents()).join(" and ");
 const shows = (page, word, withinMs) => until(word, async () => (await verdict(page)) === word, withinMs);
+const text = async (page, selector) => (await page.locator(selector).innerText()).replace(/\s+/g, " ");
+const says = (page, selector, pattern) => until(`${selector} says ${pattern}`, async () => pattern.test(await text(page, selector)));
 const sources = (page) => page.locator("#sources tbody th bdi").allTextContents();
 
 async function refreshed(page) {
@@ -58,6 +60,16 @@ async function inspect(page, name) {
       assert.deepEqual(violations.map((it) => `${it.id}: ${it.nodes[0].html} ${it.nodes[0].failureSummary}`), [], label);
       assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, label);
     }
+  }
+}
+
+// Runs a test with a separate node. It gets a function that runs a command there, and the node's address.
+async function withNode(name, test) {
+  const [{ endpoint }] = JSON.parse(holdfast(["up", "-n", "1", "--base-port", "0", "-o", "json", "--name", name])).nodes;
+  try {
+    await test((line) => holdfast([...line.split(" "), "--endpoints", endpoint]), endpoint);
+  } finally {
+    holdfast(["down", "--name", name]);
   }
 }
 
@@ -92,6 +104,83 @@ const tests = {
     } finally {
       run("down");
     }
+  },
+
+  async "namespaces: the page stays in its own, and counts and searches all"() {
+    await withNode("spaces", async (run, node) => {
+      run("changesource claim git-main --namespace prod --as hand");
+      const page = await open(`http://${node}/`);
+      assert.equal(await text(page, "#alarms h2"), "Warnings");
+      assert.match(await text(page, "#masters > .panel > table"), /hand no lease/);
+      for (const name of ["git-docs", "svn-old"]) run(`changesource claim ${name} --namespace ci --as b`);
+      run("changesource release svn-old --namespace ci --force");
+      await says(page, ".figures", /Sources owned 2 of 3 1 unowned in ci/);
+      assert.deepEqual(await sources(page), ["git-main"]);
+      await page.fill("#q", "docs");
+      await says(page, "main", /Change source git-docs in namespace ci/);
+      await inspect(page, "elsewhere");
+      await page.getByRole("link", { name: "git-docs" }).click();
+      await until("the match", async () => (await sources(page)).join() === "git-docs");
+      await inspect(page, "unowned");
+      await page.locator("#namespaces a", { hasText: "prod" }).click();
+      await page.locator("#elsewhere").waitFor();
+      assert.equal(await page.inputValue("#q"), "docs");
+    });
+  },
+
+  async "namespaces: after Back and Forward, the search box and the list agree"() {
+    const page = await open(`${url}?namespace=default`);
+    await page.evaluate(() => (location.hash = "sources"));
+    await page.fill("#q", "svn");
+    const agree = (typed, count) => async () => (await page.inputValue("#q")) === typed && (await sources(page)).length === count;
+    await until("the match", agree("svn", 1));
+    await page.goBack();
+    await until("no search", agree("", 3));
+    await page.goForward();
+    await until("the search again", agree("svn", 1));
+  },
+
+  async "events: a failed check and a frozen owner are failovers, but not of new sources"() {
+    await withNode("events", async (run, node) => {
+      const master = (source, name, ...flags) =>
+        site.background(["changesource", "claim", source, "--as", name, "--endpoints", node, ...flags, "--", "sh", "-c", `trap 'touch ${name}.ended; exit' TERM; sleep 600 & wait`]);
+      const page = await open(`http://${node}/?namespace=default`);
+      const owned = (pattern) => until(`the owner ${pattern}`, async () => pattern.test((await page.locator("#sources tbody").allInnerTexts()).join().replace(/\s+/g, " ")));
+      const frozen = master("web", "a", "--ttl", "1h", "--grace", "4s");
+      await owned(/web a/);
+      master("web", "b", "--check", "false", "--check-limit", "3s");
+      await owned(/web a \d+ b/);
+      master("web", "c");
+      await owned(/web a \d+ b, c/);
+      frozen.kill("SIGSTOP");
+      await until("the command ends", () => existsSync(`${site.scratch}/a.ended`)).finally(() => frozen.kill("SIGCONT"));
+      await says(page, "#events", /web went from b to c/);
+      assert.match(await text(page, "#events"), /Failover: web went from b to c, [\d.]+ s after.*Failover: web went from a to b, [\d.]+ s after/);
+
+      for (const name of ["one", "two"]) run(`changesource claim ${name} --as x`);
+      run("master expire x");
+      for (const name of ["one", "new", "two"]) run(`changesource claim ${name} --as y`);
+      await owned(/new y.*one y.*from x.*two y.*from x/);
+      assert.doesNotMatch(await text(page, "#sources tr:has-text('new')"), /from x/);
+      run("changesource remove one");
+      run("changesource claim one --as z");
+      await owned(/one z/);
+      assert.doesNotMatch(await text(page, "#sources tr:has(bdi:text-is('one'))"), /from x/);
+    });
+  },
+
+  async "ui turns from a node that is cut off to one with a quorum"() {
+    const ui = site.background(["ui", "--no-open", "-o", "jsonl", "--endpoints", site.node("n1").endpoint]);
+    const [line] = await once(createInterface(ui.stdout), "line", { signal: AbortSignal.timeout(30_000) });
+    const [direct, page] = [await open(url), await open(JSON.parse(line).url)];
+    holdfast(["local", "partition", "n1"]);
+    try {
+      await shows(direct, "No quorum");
+      await says(page, "#verdict", /Degraded.*n1 unreachable.*Writes work/);
+    } finally {
+      holdfast(["local", "heal"]);
+    }
+    await shows(direct, "Healthy");
   },
 
   async "names appear as typed"() {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, holdfast};
+use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, http};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
@@ -25,11 +25,12 @@ struct Tab {
 }
 
 impl Ui {
-    fn start(endpoint: &str, credential: &Path, browser: &Path) -> anyhow::Result<Ui> {
+    fn start(endpoint: &str, credential: Option<&Path>, browser: &Path) -> anyhow::Result<Ui> {
         let mut command = Command::new(holdfast()?);
-        command
-            .args(["ui", "-o", "jsonl", "--endpoints", endpoint, "--credential"])
-            .arg(credential);
+        command.args(["ui", "-o", "jsonl", "--endpoints", endpoint]);
+        if let Some(credential) = credential {
+            command.arg("--credential").arg(credential);
+        }
         let mut process =
             command.env("BROWSER", browser).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let lines = BufReader::new(process.stdout.take().context("no stdout")?).lines();
@@ -104,7 +105,7 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     std::fs::write(&browser, format!("#!/bin/sh\necho \"$1\" >{}\n", opened.display()))?;
     std::fs::set_permissions(&browser, std::fs::Permissions::from_mode(0o700))?;
     let admin = cluster.credential().context("it is secured")?;
-    let mut ui = Ui::start(&cluster.endpoint(1), admin.path(), &browser)?;
+    let mut ui = Ui::start(&cluster.endpoint(1), Some(admin.path()), &browser)?;
     let printed = ui.link().await?;
     let has_opened =
         async || Some(std::fs::read_to_string(&opened).ok()?.strip_suffix('\n')?.to_owned());
@@ -144,7 +145,7 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
 
     cluster.ok("clients add other --namespace other --file @/other.credential")?;
     let file = cluster.dir().join("other.credential");
-    let mut other = Ui::start(&cluster.endpoint(0), &file, Path::new("true"))?;
+    let mut other = Ui::start(&cluster.endpoint(0), Some(&file), Path::new("true"))?;
     let link = other.link().await?;
     let page = other.shows(&cluster, &other.open(&link).await?, 200, "became the leader").await?;
     ensure!(!page.contains("Handover") && !page.contains("first-master"), "{page}");
@@ -153,5 +154,38 @@ async fn a_link_opens_the_page_once_and_the_page_follows_the_nodes() -> anyhow::
     ui.shows(&cluster, &tab, 200, "Handover").await?;
     cluster.kill_all();
     ui.shows(&cluster, &tab, 502, "Connection refused").await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_comes_from_a_node_with_a_quorum_if_there_is_one() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
+    let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
+    let mut ui = Ui::start(&cluster.endpoint(follower), None, Path::new("true"))?;
+    let link = ui.link().await?;
+    let tab = ui.open(&link).await?;
+    cluster.partition(&[follower]);
+    let is_cut_off = async || {
+        let page = http::get(&cluster.endpoint(follower), "/").await.ok()?;
+        page.body.contains("No quorum").then_some(())
+    };
+    cluster.wait("the node has no quorum", is_cut_off).await?;
+    ui.shows(&cluster, &tab, 200, "Writes work").await?;
+    cluster.pause(leader)?;
+    ui.shows(&cluster, &tab, 200, "The cluster cannot commit writes").await?;
+    cluster.resume(leader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_credential_the_commands_that_look_name_the_flag() -> anyhow::Result<()> {
+    let cluster = Cluster::start_secured(1).await?;
+    for line in ["ui --no-open", "status --watch", "bench state"] {
+        let mut command = Command::new(holdfast()?);
+        command.args(line.split(' ')).args(["--endpoints", &cluster.endpoint(0)]);
+        let ended = command.env_remove("HOLDFAST_CREDENTIAL").kill_on_drop(true).output();
+        let ended = tokio::time::timeout(HANG, ended).await.context(line)??;
+        let said = String::from_utf8_lossy(&ended.stderr);
+        ensure!(ended.status.code() == Some(5) && said.contains("--credential"), "{line}: {said}");
+    }
     Ok(())
 }
