@@ -85,8 +85,8 @@ class Write(Unary[Res]):
 
     kind = Kind.WRITE
 
-    def __init__(self, call: Call[Req, Res], request: Req, seq: Seq) -> None:
-        seq.stamp(request, is_resent=False)
+    def __init__(self, call: Call[Req, Res], request: Req, seq: Seq, *, is_resent: bool) -> None:
+        seq.stamp(request, is_resent=is_resent)
         super().__init__(call, request, seq.session.cluster)
         self._request: Message = request
         self._seq = seq

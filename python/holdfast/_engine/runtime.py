@@ -179,7 +179,7 @@ class Runtime:
         self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline
     ) -> Res:
         """Sends attempts of a write under its number."""
-        plan = Write(call, request, seq)
+        plan = Write(call, request, seq, is_resent=nth == Run.FURTHER)
         try:
             return self.learn(await attempts.run(self.pool, plan, deadline, nth))
         except StaleFence as error:

@@ -8,7 +8,7 @@ import pytest
 
 from holdfast import LeaseLost, StaleFence
 from holdfast._engine import task, waiting
-from holdfast._engine.plans import Write
+from holdfast._engine.plans import Unary
 from holdfast._lease import spares
 from tests.support.cluster import wait_until
 from tests.support.fork import start_for_result
@@ -57,9 +57,9 @@ def test_only_a_repeated_use_leaves_a_spare(client):
 
 def test_lock_under_a_spare_takes_two_writes(client, monkeypatch):
     spare_of(client)
-    names, plan = [], Write.__init__
-    monkeypatch.setattr(Write, "__init__", lambda *all_: names.append(all_[1].name) or plan(*all_))
-    use(client)
+    names, plan = [], Unary.__init__
+    monkeypatch.setattr(Unary, "__init__", lambda *all_: names.append(all_[1].name) or plan(*all_))
+    client.locks.hold("job", ttl=NEVER).release()
     assert names == ["Acquire", "ReleaseLock"]
 
 
