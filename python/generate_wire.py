@@ -44,13 +44,17 @@ class Reason(str, enum.Enum):
 
     __str__ = str.__str__
 '''
+UNUSED = ("backups", "seeds", "trust")
+"""The definitions that no Python code calls. Each would lengthen every program's start."""
 KINDS = {(False, False): "Call", (False, True): "StreamCall", (True, True): "ExchangeCall"}
 """By whether the request, and whether the response, is a stream."""
 
 
 def generate() -> dict[str, str]:
     """The texts of all generated files, by name."""
-    sources = sorted(DEFINITIONS.glob("holdfast/v1/*.proto"))
+    sources = sorted(
+        one for one in DEFINITIONS.glob("holdfast/v1/*.proto") if one.stem not in UNUSED
+    )
     with tempfile.TemporaryDirectory() as out:
         subprocess.run(
             [sys.executable, "-m", "grpc_tools.protoc", f"-I{DEFINITIONS}"]

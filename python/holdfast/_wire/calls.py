@@ -2,11 +2,6 @@
 """The calls of the wire API."""
 from holdfast._call import Call, ExchangeCall, StreamCall
 
-from holdfast._wire import backups_pb2
-TAKE_BACKUP = StreamCall("Backups", "TakeBackup", backups_pb2.TakeBackupRequest, backups_pb2.TakeBackupResponse)
-NOTE_BACKUP = Call("Backups", "NoteBackup", backups_pb2.NoteBackupRequest, backups_pb2.NoteBackupResponse, by_itself=True)
-GET_LAST_BACKUP = Call("Backups", "GetLastBackup", backups_pb2.GetLastBackupRequest, backups_pb2.GetLastBackupResponse, by_itself=True)
-
 from holdfast._wire import changesources_pb2
 FIND_CHANGE_SOURCE_ID = Call("ChangeSources", "FindChangeSourceId", changesources_pb2.FindChangeSourceIdRequest, changesources_pb2.FindChangeSourceIdResponse)
 SET_CHANGE_SOURCE_MASTER = Call("ChangeSources", "SetChangeSourceMaster", changesources_pb2.SetChangeSourceMasterRequest, changesources_pb2.SetChangeSourceMasterResponse)
@@ -91,27 +86,10 @@ REMOVE_MASTER = Call("Removal", "RemoveMaster", removal_pb2.RemoveMasterRequest,
 REMOVE_NAMESPACE = Call("Removal", "RemoveNamespace", removal_pb2.RemoveNamespaceRequest, removal_pb2.RemoveNamespaceResponse, by_itself=True)
 LIST_REMOVED_OBJECTS = Call("Removal", "ListRemovedObjects", removal_pb2.ListRemovedObjectsRequest, removal_pb2.ListRemovedObjectsResponse, by_itself=True)
 
-from holdfast._wire import seeds_pb2
-INIT = Call("Seeds", "Init", seeds_pb2.InitRequest, seeds_pb2.InitResponse, by_itself=True)
-GET_SEED = Call("Seeds", "GetSeed", seeds_pb2.GetSeedRequest, seeds_pb2.GetSeedResponse, by_itself=True)
-CHANGE_SEED = Call("Seeds", "ChangeSeed", seeds_pb2.ChangeSeedRequest, seeds_pb2.ChangeSeedResponse, by_itself=True)
-
 from holdfast._wire import stm_pb2
 GET_VARIABLES = Call("Stm", "GetVariables", stm_pb2.GetVariablesRequest, stm_pb2.GetVariablesResponse, by_itself=True)
 COMMIT = Call("Stm", "Commit", stm_pb2.CommitRequest, stm_pb2.CommitResponse)
 LIST_VARIABLES = StreamCall("Stm", "ListVariables", stm_pb2.ListVariablesRequest, stm_pb2.ListVariablesResponse)
-
-from holdfast._wire import trust_pb2
-GET_SECURITY = Call("Trust", "GetSecurity", trust_pb2.GetSecurityRequest, trust_pb2.GetSecurityResponse, by_itself=True)
-LIST_TRUST = Call("Trust", "ListTrust", trust_pb2.ListTrustRequest, trust_pb2.ListTrustResponse, by_itself=True)
-ADD_CREDENTIAL = Call("Trust", "AddCredential", trust_pb2.AddCredentialRequest, trust_pb2.AddCredentialResponse, by_itself=True)
-REMOVE_CREDENTIAL = Call("Trust", "RemoveCredential", trust_pb2.RemoveCredentialRequest, trust_pb2.RemoveCredentialResponse, by_itself=True)
-ROTATE_CREDENTIAL = Call("Trust", "RotateCredential", trust_pb2.RotateCredentialRequest, trust_pb2.RotateCredentialResponse, by_itself=True)
-FINISH_ROTATION = Call("Trust", "FinishRotation", trust_pb2.FinishRotationRequest, trust_pb2.FinishRotationResponse, by_itself=True)
-INVITE = Call("Trust", "Invite", trust_pb2.InviteRequest, trust_pb2.InviteResponse, by_itself=True)
-REVOKE_INVITATION = Call("Trust", "RevokeInvitation", trust_pb2.RevokeInvitationRequest, trust_pb2.RevokeInvitationResponse, by_itself=True)
-SECURE = Call("Trust", "Secure", trust_pb2.SecureRequest, trust_pb2.SecureResponse, by_itself=True)
-RENEW_TRUST = Call("Trust", "RenewTrust", trust_pb2.RenewTrustRequest, trust_pb2.RenewTrustResponse, by_itself=True)
 
 from holdfast._wire import watch_pb2
 WATCH = StreamCall("Watch", "Watch", watch_pb2.WatchRequest, watch_pb2.WatchResponse)
