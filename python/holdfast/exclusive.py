@@ -18,12 +18,12 @@ from __future__ import annotations
 
 import logging
 import math
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Union
 
 from holdfast._engine import arguments, boottime, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
+from holdfast._records import dataclass
 from holdfast._wire import calls, locks_pb2, state_pb2
 from holdfast.changesources import AnyFence, ChangeSources, Fence, LockFence
 from holdfast.errors import (

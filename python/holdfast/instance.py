@@ -22,14 +22,13 @@ from __future__ import annotations
 import contextlib
 import enum
 import os
-import secrets
 import sys
 import weakref
 import zlib
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast._engine import fork
+from holdfast._records import dataclass
 
 if sys.platform != "win32":
     import fcntl
@@ -86,7 +85,7 @@ class Instance:
     @classmethod
     def random(cls) -> Instance:
         """A random secret that is not stored: after a restart the old lease has to expire first."""
-        return cls(secrets.token_bytes(SECRET_BYTES), Origin.RANDOM)
+        return cls(os.urandom(SECRET_BYTES), Origin.RANDOM)
 
     @classmethod
     def from_bytes(cls, secret: bytes) -> Instance:
@@ -116,7 +115,7 @@ class Instance:
         """
         if sys.platform == "win32":
             # Without `flock`, a stored secret could be used by two programs at once.
-            return cls(secrets.token_bytes(SECRET_BYTES), Origin.UNLOCKED)
+            return cls(os.urandom(SECRET_BYTES), Origin.UNLOCKED)
         return from_file_on(os.fspath(path), _machine_id())
 
 
@@ -129,7 +128,7 @@ def from_file_on(path: str, machine: str) -> Instance:
         lock = _Lock(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
         if not lock.take():
             lock.release()
-            return Instance(secrets.token_bytes(SECRET_BYTES), Origin.UNLOCKED)
+            return Instance(os.urandom(SECRET_BYTES), Origin.UNLOCKED)
         identity = _FileIdentity.of(lock.descriptor, machine)
         # The previous holder of the lock may have replaced this file.
         if not identity.is_at(path):
@@ -142,7 +141,7 @@ def from_file_on(path: str, machine: str) -> Instance:
             origin = Origin.COPIED
         else:
             origin = found
-        secret = secrets.token_bytes(SECRET_BYTES)
+        secret = os.urandom(SECRET_BYTES)
         # The old file stays locked until the new one has replaced it.
         try:
             replacement = _replace(os.path.realpath(path), machine, secret)
@@ -241,7 +240,7 @@ def parse(content: bytes) -> tuple[_FileIdentity, bytes] | None:
 
 def _replace(path: str, machine: str, secret: bytes) -> _Lock:
     """Puts a new file at the path; returns it, locked."""
-    aside = f"{path}.new-{secrets.token_hex(8)}"
+    aside = f"{path}.new-{os.urandom(8).hex()}"
     with _removed_on_failure(aside):
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         lock = _Lock(os.open(aside, flags, 0o600))
@@ -285,4 +284,4 @@ def _machine_id() -> str:
             found = file.read().strip()
             if found:
                 return found
-    return f"unknown-{secrets.token_hex(8)}"
+    return f"unknown-{os.urandom(8).hex()}"

@@ -12,8 +12,9 @@ import json
 import os
 import re
 import stat
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from holdfast._records import dataclass
 from holdfast.errors import AccessDenied, Reason
 
 VARIABLE = "HOLDFAST_CREDENTIAL"
@@ -52,7 +53,7 @@ class Credential:
         content, members = _content(path), None
         # Decoder errors contain their input, so they must not be chained as a cause.
         with contextlib.suppress(ValueError, RecursionError):
-            members = json.loads(content.decode("utf-8-sig"))
+            members = json.loads(content.decode().removeprefix("\ufeff"))
         if not isinstance(members, dict):
             raise unusable(path, "it is not a JSON object")
         if members.get("schema") != _SCHEMA:

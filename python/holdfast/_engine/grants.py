@@ -14,9 +14,9 @@ from __future__ import annotations
 import json
 import os
 import sys
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from holdfast._records import dataclass
 from holdfast._wire import calls, common_pb2
 from holdfast.errors import BadRequest, Reason
 

@@ -7,6 +7,7 @@ addresses serve. The Rust client follows the same rule.
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import os
 import socket
@@ -19,6 +20,9 @@ _FRESH_SECONDS = 0.2
 """How long after the start of a lookup a caller still prefers its answer to the last one."""
 _NAMES_MAX = 1024
 """Most names remembered. A cluster has far fewer, but its nodes may come and go."""
+
+# `getaddrinfo` and TLS would import it at their first use.
+codecs.lookup("idna")
 
 Addresses = list[tuple[int, Any]]
 """Pairs of an address family and a socket address."""

@@ -75,10 +75,11 @@ def binding(
     It copies list arguments. So the caller may change a list after the call is handed over, and a
     generator runs on the caller's thread.
     """
+    function = inspect.unwrap(operation)
     lists: set[int | str] = set()
-    for place, (name, one) in enumerate(inspect.signature(operation).parameters.items()):
-        if str(one.annotation).startswith(("Sequence[", "Slots")):
-            lists |= {place - 1, name}
+    for name, annotation in function.__annotations__.items():
+        if name != "return" and annotation.startswith(("Sequence[", "Slots")):
+            lists |= {function.__code__.co_varnames.index(name) - 1, name}
 
     def own(key: int | str, value: object) -> Any:
         if key in lists and isinstance(value, Iterable) and not isinstance(value, _UNCHANGING):

@@ -9,7 +9,7 @@ import holdfast
 
 PACKAGE = Path(holdfast.__file__).parent
 LAYERS = [
-    "_call _pasted _wire errors",
+    "_call _pasted _records _wire errors",
     "_engine",
     "_allowed _events changesources cluster exclusive follow instance masters state transfer watch",
     "_lease held_claim lease locks removal",
