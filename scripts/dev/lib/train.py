@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 import uuid
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
@@ -74,8 +75,8 @@ def train(binary: Path, scratch: Path) -> None:
     clusters = [
         ("single", [one_node]),
         ("plain", [reads_and_writes, other_workloads, watches, commands, http, http_masters]),
-        ("large", [large_import, restarts, masters]),
-        ("secured", [tls]),
+        ("large", [large_import, long_lists, consumers, large_values, restarts, masters]),
+        ("secured", [tls, large_values]),
     ]
     for name, steps in clusters:
         with closing(Cluster(binary, scratch / name)) as cluster:
@@ -216,6 +217,48 @@ def large_import(cluster: Cluster) -> None:
     cluster.run("backup saved")
 
 
+def long_lists(cluster: Cluster) -> None:
+    """Lists the imported keys, with the command and over HTTP."""
+    for output in ("text", "jsonl"):
+        finish(cluster.start("state list large", output))
+    with closing(HTTPConnection(cluster.nodes()[0]["endpoint"], timeout=60)) as connection:
+        for _ in range(20):
+            for path in ("state/keys?object=large&", "changesources?", "masters?", "locks?"):
+                request(connection, "GET", f"/v1/{path}timeout=1m")
+
+
+def consumers(cluster: Cluster) -> None:
+    """Follows the imported keys from the start, and then new keys with many consumers."""
+    endpoints, writes = [node["endpoint"] for node in cluster.nodes()], 200
+
+    def consume(endpoint: str, name: str, count: int) -> None:
+        with closing(HTTPConnection(endpoint, timeout=60)) as connection:
+            connection.request("GET", f"/v1/state/follow?object={name}")
+            read_keys(connection.getresponse(), count)
+
+    consume(endpoints[0], "large", IMPORTED_KEYS)
+    cluster.run("state set news first 0")
+    commands = [cluster.start("state follow large"), cluster.start("state follow news")]
+    with ThreadPoolExecutor(32) as pool:
+        readers = [pool.submit(consume, one, "news", writes + 1) for one in endpoints * 10]
+        for command, count in zip(commands, (IMPORTED_KEYS, writes + 1)):
+            readers.append(pool.submit(read_keys, command.stdout or (), count))
+        with closing(HTTPConnection(endpoints[0], timeout=60)) as connection:
+            for number in range(writes):
+                path = f"/v1/state?object=news&timeout=1m&key={number}"
+                request(connection, "PUT", path, body=json.dumps(value(VALUE_BYTES)))
+        for reader in readers:
+            reader.result()
+    for command in commands:
+        command.terminate()
+
+
+def large_values(cluster: Cluster) -> None:
+    """Reads and writes values of 20 kB and of 1 MB."""
+    for size in (20_000, 1_000_000):
+        cluster.bench(f"mixed --clients 1 --value-bytes {size} --duration 1s")
+
+
 def restarts(cluster: Cluster) -> None:
     """Restarts all nodes, kills and freezes a leader, and adds a node."""
     # A killed node loses its counts, so the kill follows a clean stop.
@@ -257,13 +300,13 @@ class Cluster:
         # With a name, a command fails if this cluster is gone, and does not try the default port.
         self.environment["HOLDFAST_NAME"] = "train"
 
-    def start(self, line: str) -> subprocess.Popen[bytes]:
-        """Starts `holdfast LINE`, with JSON lines as its output."""
+    def start(self, line: str, output: str = "jsonl") -> subprocess.Popen[bytes]:
+        """Starts `holdfast LINE`, with this format of output."""
         words = line.split()
         # Nodes inherit the variable, and write a file each (%p). Clients share files (%m).
         counts = "%p.profraw" if words[0] in ("up", "local", "serve") else f"{words[0]}-%m.profraw"
         process = subprocess.Popen(
-            [self.binary, "--output", "jsonl", *words],
+            [self.binary, "--output", output, *words],
             cwd=self.home,
             env={**self.environment, "LLVM_PROFILE_FILE": str(self.home / counts)},
             stdin=subprocess.DEVNULL,
@@ -367,6 +410,15 @@ def request(connection: HTTPConnection, method: str, path: str, **more: Any) -> 
     if answer.status >= 300:
         raise Failed(f"{method} {path} got {answer.status}: {body.decode()}")
     return answer.getheader("Holdfast-Fence")
+
+
+def read_keys(lines: Iterable[bytes], count: int) -> None:
+    """Reads a consumer's batches until they name `count` keys. Raises `Failed` if they end."""
+    for line in lines:
+        count -= line.count(b'"key":')
+        if count <= 0:
+            return
+    raise Failed(f"a consumer has ended {count} keys early")
 
 
 def value(size: int) -> str:
