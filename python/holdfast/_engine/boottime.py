@@ -14,17 +14,19 @@ with this clock. The package calls it CLOCK_BOOTTIME on every system:
 from __future__ import annotations
 
 import sys
-from functools import partial
-from typing import Callable
 
 from holdfast._engine.clock import system
 
-now: Callable[[], float]
-"""The time since a fixed moment, suspend included, in seconds."""
-
 if sys.platform == "win32":
-    now = system.perf_counter
+
+    def now() -> float:
+        """The time since a fixed moment, suspend included, in seconds."""
+        return system.perf_counter()
+
 else:
     # 7 is from `linux/time.h`. A Python that was built with old headers has no name for it.
     _CLOCK: int = 7 if sys.platform == "linux" else system.CLOCK_MONOTONIC
-    now = partial(system.clock_gettime, _CLOCK)
+
+    def now() -> float:
+        """The time since a fixed moment, suspend included, in seconds."""
+        return system.clock_gettime(_CLOCK)

@@ -48,6 +48,10 @@ with holdfast.Client(sys.argv[1], namespace=sys.argv[2], deadline={HANG}) as cli
 print(*set(sys.modules) - loaded)
 """
 LAST = """
+# Some of the tests' environments would put off this finalizer until all modules are empty.
+import atexit, gc
+atexit.unregister(gc.freeze)
+
 class Last:
     def __del__(self, client=client, is_finalizing=sys.is_finalizing):
         print(is_finalizing(), type(client.cluster.members()).__name__)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import importlib
+import importlib.util
 import os
 import selectors
 import socket
@@ -63,7 +63,10 @@ def connect_as_winsock(sock: socket.socket, address: object) -> int:
 
 def count_suspends() -> None:
     # The package makes its own instance of `time`. Give it the disguised one.
-    with mock.patch("importlib.util.module_from_spec", return_value=time):
+    make = importlib.util.module_from_spec
+    with mock.patch(
+        "importlib.util.module_from_spec", lambda spec: time if spec.name == "time" else make(spec)
+    ):
         importlib.import_module("holdfast._engine.clock")
     if sys.platform == "win32":
         counter = time.perf_counter
