@@ -31,6 +31,10 @@ GERRIT_STORE_TIME = _GERRIT.hook(Use.POLLER, "_update_last_event_ts()")
 """The hashes of the last events are stored together with their time."""
 GERRIT_EVENT = _GERRIT.hook(Use.POLLER, "eventReceived(event)")
 """Each event is delivered only once, so it waits for the database."""
+GERRIT_STREAM_START = _GERRIT_STREAM.hook(Use.POLLER, "start_stream_process()")
+"""A stream that has failed starts again, even after the deactivation."""
+GERRIT_LOG_POLL = _GERRIT_LOG.hook(Use.POLLER, "do_poll()")
+"""A poll that runs during the deactivation schedules the next one."""
 GERRIT_STREAM_LINE = _GERRIT_STREAM.hook(Use.SHARED, "on_line_received_cb")
 """Each event is handled under the claim."""
 GERRIT_LOG_LINES = _GERRIT_LOG.hook(Use.SHARED, "_on_lines_received_cb")
@@ -62,6 +66,13 @@ def gerrit_receivers(source: Any) -> list[tuple[Any, Hook]]:
     """Returns the callbacks that get a change source's events, as object and hook."""
     stream, log = source._stream_connector, source._poll_connector
     return [(stream, GERRIT_STREAM_LINE), *([(log, GERRIT_LOG_LINES)] if log else [])]
+
+
+@_GERRIT.uses(Use.POLLER, "_stream_connector _poll_connector")
+def gerrit_starters(source: Any) -> list[tuple[Any, Hook]]:
+    """Returns the methods with which a change source asks for events, as object and hook."""
+    stream, log = source._stream_connector, source._poll_connector
+    return [(stream, GERRIT_STREAM_START), *([(log, GERRIT_LOG_POLL)] if log else [])]
 
 
 @_GERRIT.uses(Use.POLLER, "_oid")

@@ -7,7 +7,7 @@ read it when they are activated. These pollers differ:
 - *HgPoller* stores revision numbers, which are valid in one clone only.
 - *P4Source* and *SVNPoller* keep the last revision in memory or in a local file.
 - *GerritChangeSource* reads its state when it is configured, possibly long before it is activated,
-  and stores a part of it only when it stops.
+  and stores a part of it only when it stops. Its timers can outlast its deactivation.
 """
 
 from __future__ import annotations
@@ -114,19 +114,40 @@ class _Gerrit(Poller):
 
     Buildbot also stores the time of an event before it adds the change, and would drop the change
     if the cluster or the database does not answer. Each event is delivered only once.
+
+    Buildbot's deactivation leaves the timers of a failed stream and of a running poll. The change
+    source would then go on adding every event, beside its next owner.
     """
 
     def __init__(self, service: Any) -> None:
         super().__init__(service)
         self._patches.wrap(service, adapter.pollers.GERRIT_STORE_TIME, self._store_if_possible)
-        self._patches.wrap(service, adapter.activity.DEACTIVATE, self._then_store)
+        self._patches.wrap(service, adapter.activity.DEACTIVATE, self._deactivate)
         self._patches.wrap(service, adapter.pollers.GERRIT_EVENT, self._insist)
+        self._may_listen = False
+        self._restrained: list[Any] = []
+        """The connectors that obey ``_may_listen``. Buildbot makes them when it is configured."""
 
     def receivers(self) -> list[tuple[Any, Hook]]:
         return adapter.pollers.gerrit_receivers(self.service)
 
     async def activating(self) -> None:
         await adapter.pollers.gerrit_load(self.service)
+        self._let_listen(True)
+
+    async def _deactivate(self, deactivate: Callable[[], Any]) -> None:
+        self._let_listen(False)
+        await self._then_store(deactivate)
+
+    def _let_listen(self, may_listen: bool) -> None:
+        self._may_listen = may_listen
+        for connector, hook in adapter.pollers.gerrit_starters(self.service):
+            if connector not in self._restrained:
+                self._restrained.append(connector)
+                self._patches.wrap(connector, hook, self._start_if_allowed)
+
+    def _start_if_allowed(self, start: Callable[[], Any]) -> Any:
+        return start() if self._may_listen else None
 
     async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
         """Handles an event, waiting for the database as long as the change source is active."""

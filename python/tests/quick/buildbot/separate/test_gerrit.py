@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 
+import pytest
+from buildbot.changes.gerritchangesource import GerritChangeSource
 from sqlalchemy.exc import OperationalError
 from twisted.internet import defer, task
 
@@ -61,3 +64,79 @@ def test_event_waits_for_the_database():
     service.eventReceived({}).addBoth(found.append)
     clock.advance(PAUSE_S)
     assert found == [7]
+
+
+class Site:
+    """A real change source, on a master whose clock, processes and answers belong to the test."""
+
+    def __init__(self):
+        self.clock, self.streams, self.requests, self.added = task.Clock(), [], [], []
+        self.clock.spawnProcess = self._spawn
+        stored = {}
+        state = SimpleNamespace(
+            getObjectId=lambda *_names: defer.succeed(1),
+            getState=lambda _id, key, default: defer.succeed(stored.get(key, default)),
+            setState=lambda _id, key, value: defer.succeed(stored.update({key: value})),
+        )
+        updates = SimpleNamespace(addChange=lambda revision, **_rest: self.added.append(revision))
+        master = SimpleNamespace(
+            reactor=self.clock,
+            db=SimpleNamespace(state=state),
+            data=SimpleNamespace(updates=updates),
+            httpservice=SimpleNamespace(_do_request=self._request),
+        )
+        self.source = GerritChangeSource("here", "me", http_url="http://here")
+        self.source.parent, self.source.running = SimpleNamespace(master=master), True
+        self.poller = _Gerrit(self.source)
+        finished(self.source.reconfigService("here", "me", http_url="http://here"))
+
+    def activate(self):
+        finished(defer.Deferred.fromCoroutine(self.poller.activating()))
+        finished(self.source.activate())
+
+    def answer(self, *revisions):
+        """Answers the waiting requests for Gerrit's log of events."""
+        updates = [{"project": "p", "refName": "main", "newRev": one} for one in revisions]
+        events = [{"type": "ref-updated", "eventCreatedOn": 9, "refUpdate": one} for one in updates]
+        body = "\n".join(map(json.dumps, events)).encode()
+        while self.requests:
+            self.requests.pop().callback(SimpleNamespace(code=200, content=lambda: body))
+
+    def end_stream(self):
+        self.streams.pop().processEnded(None)
+
+    def _spawn(self, protocol, *_args, **_kwargs):
+        self.streams.append(protocol)
+        return SimpleNamespace(signalProcess=lambda _: self.clock.callLater(0, self.end_stream))
+
+    def _request(self, *_args, **_kwargs):
+        self.requests.append(defer.Deferred())
+        return self.requests[-1]
+
+
+def finished(deferred):
+    found = []
+    deferred.addBoth(found.append)
+    assert found == [None]
+
+
+# guarantee: no-poll-after-lease-loss
+@pytest.mark.parametrize("state", ["polls", "waits to reconnect"])
+def test_deactivated_source_leaves_all_events_to_the_next_owner(state):
+    site = Site()
+    site.activate()
+    if state == "waits to reconnect":
+        site.answer()
+        site.end_stream()
+    deactivating = site.source.deactivate()
+    site.clock.advance(0)
+    site.answer()
+    finished(deactivating)
+
+    site.clock.advance(3600)
+    site.answer("f00")
+    assert (site.added, site.streams) == ([], [])
+
+    site.activate()
+    site.answer("f00")
+    assert (site.added, len(site.streams)) == (["f00"], 1)
