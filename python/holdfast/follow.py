@@ -189,11 +189,14 @@ class Follower:
 
     async def _step(self) -> None:
         if self._position is None:
-            header = (await self._page("", limit=1)).header
-            self._position = self._start(header.cluster_id, header.revision)
-            self._context = self._context.of(header.cluster_id)
+            # Without a cursor, this page begins the list. With one, only its revision counts.
+            first = await self._page("", limit=1 if self._after else 0)
+            self._position = self._start(first.header.cluster_id, first.header.revision)
+            self._context = self._context.of(first.header.cluster_id)
+            if self._scan is not None:
+                await self._list(self._scan, self._position, first)
         elif self._scan is not None:
-            await self._list(self._scan, self._position)
+            await self._list(self._scan, self._position, await self._page(self._scan.last_name))
         elif self._watch is None:
             filters = [StateFilter(self._object_id)]
             self._watch = Watch(self._context, filters, self._position + 1)
@@ -225,9 +228,8 @@ class Follower:
         )
         return await self._reading.run(lambda: self._context.read(calls.LIST_STATE, request))
 
-    async def _list(self, scan: _Scan, position: int) -> None:
-        """Reads the remaining pages, and makes the batches ready."""
-        first = await self._page(scan.last_name)
+    async def _list(self, scan: _Scan, position: int, first: state_pb2.ListStateResponse) -> None:
+        """Reads the pages that follow ``first``, and makes the batches ready."""
         scan.revision = scan.revision or first.header.revision
         async for page in paging.pages(
             first, lambda page: page.items, lambda last: self._page(last.name)

@@ -207,32 +207,24 @@ impl Follower {
         };
         match &mut self.phase {
             Phase::Starting { after } => {
-                let newest = self.reading.run(|| page("", 1)).await?.revision;
+                // Without a cursor, this page begins the list. With one, only its revision counts.
+                let first = self.reading.run(|| page("", (!after.is_empty()).into())).await?;
                 let cluster = self.client.cluster_id().unwrap_or_default();
                 let namespace = Some(self.client.namespace()).filter(|name| !name.is_empty());
                 let cursors = Cursors::new(&cluster, namespace.unwrap_or("default"), self.object);
                 if after.is_empty() {
-                    self.phase = Phase::Listing(Scan::default());
+                    self.scan(Scan::default(), first);
                 } else {
-                    let revision = cursors.revision_of(after, newest).map_err(|it| refusal(&it))?;
-                    self.watch_after(revision);
+                    let revision = cursors.revision_of(after, first.revision);
+                    self.watch_after(revision.map_err(|it| refusal(&it))?);
                 }
                 (self.cluster, self.cursors) = (Some(cluster.into()), Some(cursors));
             }
             Phase::Listing(scan) => {
                 let after = scan.keys.last().map_or("", String::as_str);
                 let page = self.reading.run(|| page(after, 0)).await?;
-                let revision = *scan.revision.get_or_insert(page.revision);
-                for item in page.items {
-                    scan.keys.insert(item.name.clone());
-                    if (self.position + 1..=revision).contains(&item.mod_revision) {
-                        scan.newer.push((item.mod_revision, item.name, Some(item.bytes)));
-                    }
-                }
-                if !page.more {
-                    let scan = std::mem::take(scan);
-                    self.finish(scan, revision, page.revision);
-                }
+                let scan = std::mem::take(scan);
+                self.scan(scan, page);
             }
             // A response has only whole revisions.
             Phase::Watching(watch) => {
@@ -255,6 +247,22 @@ impl Follower {
             self.release();
         }
         Ok(())
+    }
+
+    /// Adds a page to a list, and finishes the list if it is the last.
+    fn scan(&mut self, mut scan: Scan, page: Page<StateItem>) {
+        let revision = *scan.revision.get_or_insert(page.revision);
+        for item in page.items {
+            scan.keys.insert(item.name.clone());
+            if (self.position + 1..=revision).contains(&item.mod_revision) {
+                scan.newer.push((item.mod_revision, item.name, Some(item.bytes)));
+            }
+        }
+        if page.more {
+            self.phase = Phase::Listing(scan);
+        } else {
+            self.finish(scan, revision, page.revision);
+        }
     }
 
     /// Takes in a complete list, whose pages were read from revision `first` to `last`.

@@ -65,10 +65,10 @@ def test_writes_between_two_pages_keep_their_order(client, object_id, monkeypatc
         client.state.set(object_id, key, b"1")
     read = follow.Follower._page
 
-    async def one_key_a_page(follower, after, limit=1):
+    async def one_key_a_page(follower, after, **_):
         for key in "az" if after == "m" else "":
             await state.State(client.context).set(object_id, key, b"1")
-        return await read(follower, after, limit)
+        return await read(follower, after, limit=1)
 
     monkeypatch.setattr(follow.Follower, "_page", one_key_a_page)
     with client.state.follow(object_id) as follower:
@@ -133,13 +133,13 @@ def test_changes_between_two_pages_after_a_gap_come_once(
     client.state.delete(object_id, "y")
     lose_history()
 
-    async def one_key_a_page(follower, after, limit=1):
+    async def one_key_a_page(follower, after, **_):
         if after == "a":
             await state.State(client.context).set(object_id, "z", b"1")
             await state.State(client.context).delete(object_id, "z")
             # The watch passes this revision without a change.
             await state.State(client.context).get_object_id("b", "B")
-        return await read(follower, after, limit)
+        return await read(follower, after, limit=1)
 
     monkeypatch.setattr(follow.Follower, "_page", one_key_a_page)
     assert values(follower, 3) == [{"y": None}, {"z": b"1"}, {"z": None}]
