@@ -87,7 +87,8 @@ impl ServeError {
             "bad-config",
             "this node cannot keep other users of the machine out",
             format!("the kernel does not tell who owns a connection (sock_diag): {error}"),
-            "to serve every user, add --allow-user all, or set HOLDFAST_ALLOW_USER=all",
+            "in a sandbox, allow AF_NETLINK sockets; \
+             to serve every user, add --allow-user all, or set HOLDFAST_ALLOW_USER=all",
         )
     }
 
