@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 120
     container:
       # Debian 12 is the tested platform. rustup follows rust-toolchain.toml.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The system tier makes network namespaces and loop devices, and its orphans need a reaper.
       options: --privileged --init
       volumes:
@@ -36,6 +36,9 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest@0.9.143
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - name: Lints, both tiers of tests, and the demo
         run: .ci/run
 
@@ -43,7 +46,7 @@ jobs:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

@@ -18,7 +18,7 @@ jobs:
     # The server is compiled twice, for profile-guided optimisation.
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

@@ -14,7 +14,7 @@ jobs:
   prepare:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     outputs:
       parts: ${{ steps.parts.outputs.names }}
     steps:
@@ -53,7 +53,7 @@ jobs:
     # The part `package` compiles the server twice more.
     timeout-minutes: 210
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes:
         - /dev:/dev
@@ -82,7 +82,7 @@ jobs:
           init-shell: none
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/download-artifact@v8
         with:
           name: programs
@@ -102,7 +102,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The targets keep their files in /dev/shm.
       options: --init --shm-size 1g
     steps:

@@ -40,7 +40,7 @@ impl Ended {
             let _ = child.wait();
         }
         let took = started.elapsed();
-        let text = |path| std::fs::read(path).map(|b| String::from_utf8_lossy(&b).into_owned());
+        let text = |path| std::fs::read(path).map(String::from_utf8_lossy_owned);
         let (stdout, stderr) = (text(&out)?, text(&err)?);
         let status = ended.with_context(|| format!("{command:?}: it said\n{stdout}{stderr}"))?;
         Ok(Ended { code: status.code(), stdout, stderr, took })

@@ -24,9 +24,7 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
 
 /// Has Cargo bring the program up to date. `cargo test` has done so already, unless it was given a package or a target.
 fn build() -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    // The test executable is TARGET/PROFILE/deps/NAME.
-    let dir = own.ancestors().nth(2).context("the tests are not in a target directory")?;
+    let dir = profile_dir()?;
     let (target, name) = dir.parent().zip(dir.file_name()).context("a profile's directory")?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(workspace()).args(["build", "--package", "holdfast-cli", "--target-dir"]);
@@ -44,6 +42,13 @@ fn build() -> anyhow::Result<PathBuf> {
     let ended = cargo.output().context("run cargo")?;
     ensure!(ended.status.success(), "cargo build: {}", String::from_utf8_lossy(&ended.stderr));
     Ok(dir.join("holdfast"))
+}
+
+/// Returns `TARGET/PROFILE`, where Cargo puts programs. How deep a test lies below it depends on Cargo's version.
+fn profile_dir() -> anyhow::Result<PathBuf> {
+    let own = std::env::current_exe().context("find our own program")?;
+    let dir = own.ancestors().find(|dir| dir.join(".cargo-lock").is_file());
+    dir.map(Path::to_owned).context("the tests are not in a target directory")
 }
 
 fn workspace() -> &'static Path {
@@ -66,10 +71,7 @@ pub fn previous_release() -> &'static str {
 /// binary is missing, this function [`skip`]s the test and returns `None`. With
 /// `HOLDFAST_RELEASES_OPTIONAL=true`, that skip is allowed in CI too.
 pub fn released(version: &str) -> anyhow::Result<Option<PathBuf>> {
-    let own = std::env::current_exe()?;
-    // The test executable is TARGET/PROFILE/deps/NAME.
-    let target = own.ancestors().nth(3).context("the tests are not in a target directory")?;
-    let path = target.join("releases").join(version).join("holdfast");
+    let path = profile_dir()?.with_file_name("releases").join(version).join("holdfast");
     if path.is_file() {
         return Ok(Some(path));
     }
@@ -104,12 +106,9 @@ pub fn saver() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-saver")
 }
 
-/// Finds a program built by cargo. Test executables are in the subdirectory `deps`, so the parent is searched too.
+/// Finds a program that Cargo has built with the tests.
 fn beside_the_tests(name: &str) -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe().context("find our own program")?;
-    let dirs = own.ancestors().skip(1).take(2);
-    let found = dirs.map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.with_context(|| {
-        format!("there is no {name} near {}; build it: cargo build", own.display())
-    })
+    let path = profile_dir()?.join(name);
+    ensure!(path.is_file(), "there is no {}; build it: cargo build", path.display());
+    Ok(path)
 }

@@ -1,5 +1,5 @@
 # From the root of the checkout: docker build -f docs/deploy/Dockerfile -t holdfast:0.12.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist -p holdfast-cli

@@ -3,6 +3,8 @@
 //! grants only a limited number of them to waiters.
 // guarantee: fair-claim-queue, bounded-resources
 
+use std::assert_matches;
+
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
     CLAIMS_PER_MASTER_MAX, GRANTS_PER_ENTRY_MAX, GROUP_MEMBERS_MAX, PLACES_PER_LEASE_MAX,
@@ -78,7 +80,7 @@ fn at_most_1_000_wait_for_one_change_source() {
     let mut cluster = Cluster::new();
     let source = cluster.source(0);
     let owner = cluster.lease("owner");
-    assert!(matches!(cluster.wait(source, owner), Ok(Claimed::Granted { .. })));
+    assert_matches!(cluster.wait(source, owner), Ok(Claimed::Granted { .. }));
     let mut first = None;
     for nth in 0..WAITERS_PER_SOURCE_MAX {
         let lease = cluster.lease(&format!("waiter-{nth}"));
@@ -144,7 +146,7 @@ fn a_group_counts_with_all_its_members_among_the_10_000_of_a_master() {
     assert_eq!(cluster.owned(), others);
     let (source, token) = one.expect("there are many");
     cluster.release(source, token);
-    assert!(matches!(cluster.wait(members[9], owner), Ok(Claimed::Granted { .. })));
+    assert_matches!(cluster.wait(members[9], owner), Ok(Claimed::Granted { .. }));
     assert_eq!(cluster.owned(), most);
     cluster.is_sound();
     cluster.close(owner);
@@ -160,7 +162,7 @@ fn groups_are_granted_whole_and_one_entry_grants_no_more_than_one_full_group() {
     let (owner, waiter) = (cluster.lease("owner"), cluster.lease("waiter"));
     for nth in 0..GROUPS {
         let members = cluster.group(nth * GROUP_MEMBERS_MAX);
-        assert!(matches!(cluster.wait(members[1], owner), Ok(Claimed::Granted { .. })));
+        assert_matches!(cluster.wait(members[1], owner), Ok(Claimed::Granted { .. }));
         // Waiting for any change source of a group means waiting for the whole group, so the lease is queued only once.
         for member in members {
             assert_eq!(cluster.wait(member, waiter), Ok(Claimed::Waiting { ahead: 0 }));

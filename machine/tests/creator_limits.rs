@@ -2,6 +2,8 @@
 //! value is written. If many waiters expire together, removal takes several log entries; meanwhile they are ignored.
 // guarantee: compute-once, bounded-resources
 
+use std::assert_matches;
+
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
 use holdfast_machine::{Command, Refusal, Reply, values};
@@ -62,16 +64,16 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
     let tokens = cluster.line_up("key", CREATORS_PER_ITEM_MAX);
     let (actual, allowed) = (1000, 1000);
     assert_eq!(cluster.ask("key"), Err(Refusal::TooManyCreators { actual, allowed }));
-    assert!(matches!(cluster.ask("another"), Ok(Told::Creating { .. })));
+    assert_matches!(cluster.ask("another"), Ok(Told::Creating { .. }));
     cluster.is_sound();
 
     let rows = cluster.state.len();
     let created = cluster.create("key", tokens[0]);
-    assert!(matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. }))));
+    assert_matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. })));
     assert_eq!(cluster.line("key"), []);
     // The write removed two rows per queued caller and one row for the creator, and added the value's row.
     assert_eq!(cluster.state.len(), rows - 2 * 1000 - 1 + 1);
-    assert!(matches!(cluster.ask("key"), Ok(Told::Exists { .. })));
+    assert_matches!(cluster.ask("key"), Ok(Told::Exists { .. }));
     cluster.is_sound();
 }
 
@@ -105,7 +107,7 @@ fn who_comes_upon_places_that_are_over_is_first() {
     // Each log entry clears two expired queues. The request in that entry then uses a queue that is not yet cleared.
     let token = lines[2][0];
     assert_eq!(cluster.create("c", token), Err(Refusal::CreationLost { token }));
-    assert!(matches!(cluster.ask("e"), Ok(Told::Creating { .. })));
+    assert_matches!(cluster.ask("e"), Ok(Told::Creating { .. }));
     assert_eq!(cluster.line("e").len(), 1);
     cluster.is_sound();
 }

@@ -1,6 +1,8 @@
 //! Tests each limit on locks, both at the limit and beyond it.
 // guarantee: lock-slots, bounded-resources
 
+use std::assert_matches;
+
 use holdfast_machine::limits::{GRANTS_PER_ENTRY_MAX, PAGE_MAX, WAITERS_PER_SOURCE_MAX};
 use holdfast_machine::locks::{
     self, AHEAD_EXACT_MAX, CAPACITY_MAX, HOST_BYTES_MAX, LABEL_BYTES_MAX, LOCKS_PER_LEASE_MAX,
@@ -47,7 +49,7 @@ impl Cluster {
         if let Reply::Locks(locks::Reply::Waiting { ahead }) = reply {
             return Ok(Some(ahead));
         }
-        assert!(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })), "{reply:?}");
+        assert_matches!(reply, Reply::Locks(locks::Reply::Granted { .. }));
         Ok(None)
     }
 }

@@ -1,6 +1,8 @@
 //! Removals that meet leases which no script can make: lapsed ones that still have rows, and withheld ones.
 // guarantee: safe-removal
 
+use std::assert_matches;
+
 use holdfast_machine::limits::LEASES_ENDED_PER_ENTRY_MAX;
 use holdfast_machine::removal::{self, Target};
 use holdfast_machine::{Command, Refusal, Reply, Request, changesources, level, masters};
@@ -49,7 +51,7 @@ fn a_withheld_lease_keeps_what_it_holds() {
     for target in TARGETS {
         let mut restored = contended(1).successor();
         let refused = remove(&mut restored, target);
-        assert!(matches!(&refused, Err(Refusal::InUse { holder, .. }) if holder == "master m1000"));
+        assert_matches!(&refused, Err(Refusal::InUse { holder, .. }) if holder == "master m1000");
         restored.clock_ms += 1000;
         remove(&mut restored, target).expect("the placeholder has lapsed");
         restored.is_sound();

@@ -2,6 +2,7 @@
 //! as a session or a lease, removes the row that records its owner.
 // guarantee: single-use-join, credentials-own-their-sessions
 
+use std::assert_matches;
 use std::ops::Range;
 
 use holdfast_machine::limits::{CREDENTIALS_MAX, SEED_NAMES_MAX};
@@ -75,7 +76,7 @@ fn credentials_have_limits() {
     }
     let partial =
         Trust::Renew { authority: authority(1), hashes: [("admin".to_owned(), [1; 32])].into() };
-    assert!(matches!(run(cluster, partial), Err(Denial::NotRenewed(_))));
+    assert_matches!(run(cluster, partial), Err(Denial::NotRenewed(_)));
     assert_eq!(trust::authority(&cluster.state), Ok(Some(authority(8192))));
 }
 
@@ -154,9 +155,9 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     cluster.apply(vec![Request { origin: None, command: open }, upload.clone()]);
     assert_eq!(Owned::Upload.owner(&cluster.state, 3), Ok(Some(owner)));
 
-    assert!(matches!(cluster.state.admit(&mut upload), Admission::AnswerNow(_)));
+    assert_matches!(cluster.state.admit(&mut upload), Admission::AnswerNow(_));
     assert_eq!(run(&mut cluster, Trust::Remove { name: "ci".to_owned() }), Ok(()));
-    assert!(matches!(cluster.state.admit(&mut upload), Admission::Refuse(_)));
+    assert_matches!(cluster.state.admit(&mut upload), Admission::Refuse(_));
 
     let later = cluster.state.into_successor(succession(100)).unwrap();
     assert_eq!(

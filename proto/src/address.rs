@@ -22,7 +22,7 @@ impl<'a> Address<'a> {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
             None => (text, None),
         };
-        let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let inner = host.strip_circumfix('[', ']');
         Some(Address { host: inner.unwrap_or(host), is_bracketed: inner.is_some(), port })
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn clock_time(unix_ms: u64) -> String {
 fn clock_time_at(unix_ms: u64, now: Timestamp, zone: TimeZone) -> String {
     let then = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let Some(then) = then else { return format!("{unix_ms} ms") };
-    let (then, now) = (then.to_zoned(zone.clone()), now.to_zoned(zone));
+    let (then, now) = (then.to_zoned_datetime(zone.clone()), now.to_zoned_datetime(zone));
     let pattern = if then.date() == now.date() { "%H:%M:%S" } else { "%Y-%m-%d %H:%M:%S" };
     then.strftime(pattern).to_string()
 }

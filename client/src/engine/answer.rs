@@ -209,6 +209,7 @@ fn header_from(info: &ErrorInfo) -> Header {
 mod tests {
     //! Tests that parse the statuses that nodes produce.
 
+    use std::assert_matches;
     use std::collections::HashMap;
 
     use tonic_types::ErrorDetails;
@@ -240,13 +241,13 @@ mod tests {
         for applied in [None, Some("unknown"), Some("yes"), Some("")] {
             let answer =
                 Answer::from_status(&status(Code::NotFound, "UNKNOWN_OBJECT", DOMAIN, applied));
-            assert!(matches!(answer, Answer::Unknown { reason: Some(_), .. }), "{answer:?}");
+            assert_matches!(answer, Answer::Unknown { reason: Some(_), .. });
         }
         let foreign = status(Code::NotFound, "UNKNOWN_OBJECT", "example.org", Some("no"));
         let answer = Answer::from_status(&foreign);
-        assert!(matches!(answer, Answer::Unknown { reason: None, .. }), "{answer:?}");
+        assert_matches!(answer, Answer::Unknown { reason: None, .. });
         let bare = Answer::from_status(&Status::invalid_argument("from a proxy"));
-        assert!(matches!(bare, Answer::Unknown { reason: None, .. }), "{bare:?}");
+        assert_matches!(bare, Answer::Unknown { reason: None, .. });
     }
 
     #[test]

@@ -394,6 +394,8 @@ fn not_sent(why: &str) -> Error {
 mod tests {
     //! Tests of seq numbering, and of when a session is too old for a new write.
 
+    use std::assert_matches;
+
     use super::*;
     use crate::base::ClientConfig;
 
@@ -465,7 +467,7 @@ mod tests {
         drop(abandoned);
         assert_eq!(session.barrier(), Some(3));
         let error = session.pass(3, Deadline::after(Duration::ZERO)).await;
-        assert!(matches!(error, Err(Error::NotApplied { .. })), "{error:?}");
+        assert_matches!(error, Err(Error::NotApplied { .. }));
         let passed = session.pass(3, Deadline::after(60 * SECOND));
         tokio::join!(passed, async { older.decide(true) }).0?;
         assert_eq!(allot(&session).await?.context(false).first_incomplete, 3);
@@ -512,7 +514,7 @@ mod tests {
         }
         let error = session.allot(Deadline::after(Duration::from_millis(20))).await;
         let error = error.expect_err("the window is full");
-        assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
+        assert_matches!(&error, Error::NotApplied { .. });
         assert!(error.to_string().contains("256"), "{error}");
 
         let (next, ()) = tokio::join!(allot(&session), async { drop(first) });

@@ -125,6 +125,7 @@ fn address(object: &dyn Persistable) -> *const () {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::{Mutex, Weak};
 
     use super::super::persistable::{EncodeError, Identity, Object};
@@ -225,6 +226,6 @@ mod tests {
         let twin = || Arc::new(Object::new("twin", b"".to_vec()).with_id(id(1)));
         let root = parent("root", &[&twin(), &twin()]);
         let refused = Family::of(&*root).unwrap().name(None, fresh(1));
-        assert!(matches!(refused, Err(Error::Unstorable { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Unstorable { .. }));
     }
 }

@@ -114,8 +114,8 @@ impl Record {
         };
         let payload = body.split_off(bytes);
         let mut children = Vec::with_capacity(bytes / REFERENCE_BYTES);
-        for reference in body.chunks_exact(REFERENCE_BYTES) {
-            let number = reference.iter().fold(0, |high, byte| high << 8 | u64::from(*byte));
+        for reference in body.as_chunks::<REFERENCE_BYTES>().0 {
+            let number = u64::from_be_bytes(*reference);
             children.push(Id::new(number).map_err(|bad| format!("a reference is invalid: {bad}"))?);
         }
         Ok((children, Record { class_name, metadata, body: payload }))
@@ -135,6 +135,8 @@ fn wide(size: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     //! Tests that records survive encoding and decoding, and that size limits are enforced.
+
+    use std::assert_matches;
 
     use super::super::persistable::Object;
     use super::*;
@@ -223,7 +225,7 @@ mod tests {
         };
         for object in [named("_children"), named("_x"), named(""), Object::new("", b"".to_vec())] {
             let refused = Encoded::of(&object, 0);
-            assert!(matches!(refused, Err(Error::Unstorable { .. })));
+            assert_matches!(refused.err(), Some(Error::Unstorable { .. }));
         }
     }
 }

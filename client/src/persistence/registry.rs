@@ -112,6 +112,8 @@ pub fn register(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn error(uri: &str) -> Error {
@@ -130,7 +132,7 @@ mod tests {
             assert_eq!(make_store(uri).unwrap().name(), name, "{uri}");
         }
         for uri in ["file://host/a", "file://", "file:///a?x=1"] {
-            assert!(matches!(error(uri), Error::BadUri { .. }), "{uri}");
+            assert_matches!(error(uri), Error::BadUri { .. }, "{uri}");
         }
     }
 
@@ -165,6 +167,6 @@ mod tests {
         // Registering a scheme again replaces its constructor without an error, as in GC3Pie.
         register("test+own", made("second")).unwrap();
         assert_eq!(make_store("TEST+OWN://x").unwrap().name(), "file://second");
-        assert!(matches!(register("a b", made("third")), Err(Error::BadUri { .. })));
+        assert_matches!(register("a b", made("third")), Err(Error::BadUri { .. }));
     }
 }

@@ -124,6 +124,8 @@ fn cannot<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[derive(Debug)]
@@ -157,6 +159,6 @@ mod tests {
         let error = Bare.list(&Filter::default()).await.expect_err("it cannot list");
         assert_eq!(error.to_string(), "bare:// does not support list");
         let mut records = Bare.records(Filter::default());
-        assert!(matches!(records.next().await, Some(Err(Error::NotImplemented { .. }))));
+        assert_matches!(records.next().await, Some(Err(Error::NotImplemented { .. })));
     }
 }

@@ -80,6 +80,8 @@ pub(super) fn is_scheme(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn parts(text: &str) -> (String, String, String, Vec<(String, String)>) {
@@ -118,7 +120,7 @@ mod tests {
         for text in ["", "file:///a%", "file:///a%2", "file:///%zz", "file:///%ff", "file:///%aé"]
         {
             let refused = Uri::parse(text);
-            assert!(matches!(&refused, Err(Error::BadUri { uri, .. }) if uri == text), "{text}");
+            assert_matches!(&refused, Err(Error::BadUri { uri, .. }) if uri == text, "{text}");
         }
     }
 }

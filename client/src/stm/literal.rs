@@ -367,6 +367,8 @@ fn at_least_bits(digits: usize, radix: u32) -> u64 {
 mod tests {
     //! Tests the exact printed form of keys, and invalid literals. The `key` module tests that printed keys parse back.
 
+    use std::assert_matches;
+
     use super::*;
 
     fn spelt(word: &str) -> String {
@@ -451,7 +453,7 @@ mod tests {
     #[test]
     fn an_endless_int_is_refused_before_it_is_worked_out() {
         let error = "9".repeat(1 << 20).parse::<Key>().expect_err("it is too large");
-        assert!(matches!(error, KeyError::IntTooLarge { bits: 3_000_000.. }), "{error}");
+        assert_matches!(error, KeyError::IntTooLarge { bits: 3_000_000.. }, "{error}");
     }
 
     #[test]

@@ -145,6 +145,8 @@ impl Variable {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -152,11 +154,11 @@ mod tests {
         let content = Content::json(&("a", 1.5)).expect("it is JSON");
         assert_eq!((content.codec(), content.bytes()), (Codec::Json, &b"[\"a\",1.5]"[..]));
         assert_eq!(content.parse::<(String, f64)>(), Ok(("a".to_owned(), 1.5)));
-        assert!(matches!(content.parse::<u8>(), Err(CodecError::Decode(_))));
+        assert_matches!(content.parse::<u8>(), Err(CodecError::Decode(_)));
         let pickle = Content::new(Codec::Pickle, *b"\x80\x05K\x01.");
         assert_eq!(pickle.parse::<u8>(), Err(CodecError::NotJson(Codec::Pickle)));
         assert_eq!(pickle.bytes(), b"\x80\x05K\x01.");
         let keyed = std::collections::BTreeMap::from([(vec![1], 2)]);
-        assert!(matches!(Content::json(&keyed), Err(CodecError::Encode(_))));
+        assert_matches!(Content::json(&keyed), Err(CodecError::Encode(_)));
     }
 }

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -167,13 +168,13 @@ async fn unissued(open: Open<'_>) {
     store.save(&job).await.unwrap();
     let far = Id::HIGHEST;
     let refused = store.save(&object("Job", "body").with_id(far)).await;
-    assert!(matches!(refused, Err(Error::UnissuedId { id, .. }) if id == far), "{refused:?}");
+    assert_matches!(refused, Err(Error::UnissuedId { id, .. }) if id == far);
     let refused = store.replace(far, &job).await;
-    assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::UnissuedId { .. }));
     // If a child has an id that the store never issued, the save stores no object at all.
     let child = Arc::new(object("Job", "child").with_id(far));
     let refused = store.save(&*parent("root", &[&child])).await;
-    assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::UnissuedId { .. }));
     assert_eq!(store.list(&Filter::default()).await.unwrap(), [job.id().unwrap()]);
 }
 
@@ -259,7 +260,7 @@ async fn circle(open: Open<'_>) {
         let children = ids.map(|id| tree.get(id).unwrap().children.clone());
         assert_eq!(children, [vec![ids[1], ids[0]], vec![ids[0]]]);
         let built = tree.build(|_, _: Vec<Arc<()>>| Ok::<_, Error>(()));
-        assert!(matches!(built, Err(Error::Cycle { .. })), "{built:?}");
+        assert_matches!(built, Err(Error::Cycle { .. }));
     }
     // Break the cycle, so that the memory is freed.
     here.children.lock().unwrap().clear();
@@ -372,7 +373,7 @@ async fn too_large(open: Open<'_>) {
     // With the oversized object inside a tree, nothing is stored either, and no object gets an id.
     let leaf = parent("leaf", &[]);
     let root = parent("root", &[&leaf, &huge]);
-    assert!(matches!(store.save(&*root).await, Err(Error::TooLarge { .. })));
+    assert_matches!(store.save(&*root).await, Err(Error::TooLarge { .. }));
     assert!(store.list(&Filter::default()).await.unwrap().is_empty());
     assert_eq!((root.id(), leaf.id(), huge.id()), (None, None, None));
 }

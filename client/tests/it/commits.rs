@@ -2,6 +2,7 @@
 //! applies it exactly once.
 // guarantee: commit-outcomes, three-outcomes
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use holdfast_client::Error;
@@ -73,7 +74,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     x.set(&7).expect("a number is JSON");
     let began = Instant::now();
     let error = node.limit_attempts("commit", 3, x.commit()).await.expect_err("there is no leader");
-    assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}");
+    assert_matches!(&error, CommitError::BusyRetry { .. });
     let took = began.elapsed();
     assert!(took >= budget && took < bound(budget + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
@@ -91,7 +92,7 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
 
     let client = client_of(vec![closed_address()]);
     let nobody = client.with_timeout(BUDGET).stm().usevar(&key("x")).await;
-    assert!(matches!(nobody, Err(Error::Unavailable { .. })));
+    assert_matches!(nobody, Err(Error::Unavailable { .. }));
     Ok(())
 }
 
@@ -105,7 +106,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     let mut x = changed(&client, 7).await?;
     for _ in 0..2 {
         let error = in_time(x.commit()).await.expect_err("no answer");
-        assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
+        assert_matches!(&error, CommitError::CommitUncertain { .. });
     }
     assert!(x.is_changed() && x.version() == 0);
 
@@ -171,7 +172,7 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let client = client(&[&node]).with_timeout(SHORT);
     let mut x = changed(&client, 7).await?;
     let error = in_time(x.commit()).await.expect_err("nobody knows");
-    assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
+    assert_matches!(&error, CommitError::CommitUncertain { .. });
     Ok(())
 }
 
@@ -191,10 +192,10 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         x.set(&2).expect("JSON");
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
-            false => assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}"),
+            false => assert_matches!(&error, CommitError::BusyRetry { .. }),
             // The variable has changed, but another client could have changed it, so the outcome stays unknown.
             true => {
-                assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
+                assert_matches!(&error, CommitError::CommitUncertain { .. });
                 assert!(error.to_string().contains("read the variables again"), "{error}");
             }
         }

@@ -1,5 +1,6 @@
 //! Tests which node a client calls. It prefers the leader, and skips nodes that are down, hung or in another cluster.
 
+use std::assert_matches;
 use std::time::Instant;
 
 use holdfast_client::Error;
@@ -116,12 +117,12 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     theirs.state().header.cluster_id = "another".to_owned();
     ours.always(ours.no_leader());
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
-    assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
+    assert_matches!(&error, Error::Unavailable { .. });
     assert!(error.to_string().contains("belongs to cluster another"), "{error}");
     // The client also ignores an error response from a node of another cluster.
     theirs.always(theirs.refusal(tonic::Code::NotFound, "UNKNOWN_OBJECT"));
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
-    assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
+    assert_matches!(&error, Error::Unavailable { .. });
     Ok(())
 }
 
@@ -158,7 +159,7 @@ async fn hopeless_endpoints_fail_at_once() {
     }
     let error =
         in_time(client_of(Vec::new()).state().set(1, "key", "value")).await.expect_err("none");
-    assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
+    assert_matches!(&error, Error::NotApplied { .. });
     assert!(error.to_string().contains("there are no endpoints to try"), "{error}");
 }
 
@@ -185,7 +186,7 @@ async fn membership_change_lost_and_then_refused_is_unknown() {
     node.on("remove_member", [Action::Cut, refusal]);
     let client = client(&[&node]);
     let error = in_time(client.cluster().remove(3)).await.expect_err("refused");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_matches!(&error, Error::OutcomeUnknown { .. });
     let error = in_time(client.cluster().remove(3)).await.expect_err("refused");
     assert_eq!(error.reason(), Some("UNKNOWN_MEMBER"));
 }

@@ -1,5 +1,6 @@
 //! Tests of how a holder tracks its lease's expiry.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
@@ -94,7 +95,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     // Let the delayed renewal through, which grants another hour. The holder must still treat the lease as lost.
     gate.open();
     let error = holder.claim(3).await.expect_err("lost");
-    assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");
+    assert_matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No });
     assert_eq!(node.seen("claim").len(), 0, "it was not even sent");
     // Wait two more renewal periods.
     tokio::time::sleep(TTL * 2 / 3).await;
@@ -255,7 +256,7 @@ async fn refused_claim_tells_of_the_end_of_the_lease() -> Result<(), Error> {
     node.on("claim", [node.refusal(Code::FailedPrecondition, "LEASE_LOST")]);
     let holder = open(&client(&[&node]), Duration::from_secs(3600)).await?;
     let error = holder.claim(3).await.expect_err("refused");
-    assert!(matches!(error, Error::LeaseLost { applied: Applied::No, .. }), "{error:?}");
+    assert_matches!(error, Error::LeaseLost { applied: Applied::No, .. });
     assert!(!holder.is_live());
     Ok(())
 }

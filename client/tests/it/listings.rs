@@ -1,6 +1,7 @@
 //! Tests how the client handles a broken stream during a listing of a cluster store's objects.
 // guarantee: store-operations, unavailable-is-not-missing
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -94,7 +95,7 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
         }
     };
     assert!(in_time(records.next()).await.is_none(), "it goes on behind its error");
-    assert!(matches!(error, Error::BrokenOff { handed_out: 2000, .. }), "{error:?}");
+    assert_matches!(error, Error::BrokenOff { handed_out: 2000, .. });
     assert_eq!(rest, 1999);
     let said = error.to_string();
     assert!(said.contains("broke off after 2000 objects") && said.contains("list again"), "{said}");
@@ -120,8 +121,6 @@ async fn listing_that_goes_on_nowhere_was_waited_for() {
     let began = Instant::now();
     let error = in_time(records.try_collect::<Vec<_>>()).await.expect_err("nobody is there");
     let took = began.elapsed();
-    assert!(
-        matches!(error, Error::Unavailable { waited, .. } if (SHORT..=took).contains(&waited)),
-        "after {took:?}: {error:?}"
-    );
+    assert_matches!(error, Error::Unavailable { waited, .. } if (SHORT..=took).contains(&waited),
+        "after {took:?}: {error:?}");
 }

@@ -1,6 +1,7 @@
 //! A client sends its cluster's id with its calls, and switches clusters if that cluster is replaced.
 // guarantee: exactly-once, three-outcomes
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_client::stm::{Content, Key, Plan};
@@ -99,7 +100,7 @@ async fn write_that_may_have_reached_the_old_cluster_is_unknown() -> Result<(), 
         node.cut();
     });
     let error = error.expect_err("its cluster is gone");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_matches!(&error, Error::OutcomeUnknown { .. });
     Ok(())
 }
 
@@ -139,12 +140,12 @@ async fn lease_is_lost_with_its_cluster() -> Result<(), Error> {
     lease.claim(1).await?;
     node.replace(OTHER);
     let error = in_time(lease.claim(1)).await.expect_err("it is lost");
-    assert!(matches!(&error, Error::LeaseLost { .. }), "{error:?}");
+    assert_matches!(&error, Error::LeaseLost { .. });
     assert_eq!(lease.lost().await, Loss::Ended);
     let error = client.masters().keep_alive(lease.lease().id).await.expect_err("another lease");
     assert_eq!(refused(&error), Some("OTHER_CLUSTER"));
     let opened = in_time(LeaseHolder::open(&client, "master", &instance, ttl)).await?;
-    assert!(matches!(opened, Opened::Granted(_)));
+    assert_matches!(opened, Opened::Granted(_));
     Ok(())
 }
 
@@ -167,7 +168,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     let moves = async {
         // The third node may cut off an attempt of the first call. The outcome of that call is then unknown.
         while let Err(error) = client.state().get_object_id("name", "class").await {
-            assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
+            assert_matches!(error, Error::OutcomeUnknown { .. });
         }
     };
     in_time(moves).await;

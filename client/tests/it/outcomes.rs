@@ -1,5 +1,6 @@
 //! The three outcomes of a write: applied, definitely not applied, unknown. `vectors.rs` has more cases.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_client::{Applied, Error};
@@ -17,7 +18,7 @@ async fn silence_until_the_deadline_is_unknown() {
     node.on("set_state", [Action::Hang]);
     let client = client(&[&node]).with_timeout(SHORT);
     let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no answer");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_matches!(&error, Error::OutcomeUnknown { .. });
     assert_eq!(error.applied(), Applied::Unknown);
     assert!(error.to_string().contains(&format!("{}: no answer", node.address)), "{error}");
 }
@@ -43,7 +44,7 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     let state = client(&[&node]).with_timeout(SHORT).state();
     let write = node.limit_attempts("set_state", 3, state.set(1, "key", "value"));
     let error = write.await.expect_err("no leader");
-    assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
+    assert_matches!(&error, Error::NotApplied { .. });
     assert_eq!(error.applied(), Applied::No);
     assert!(error.has_answer());
     assert_eq!(error.header().map(|header| header.node_id), Some(1));
@@ -79,7 +80,7 @@ async fn foreign_status_is_not_a_definite_answer() {
         node.on("set_state", [Action::Fail(tonic::Status::new(code, "from a proxy"))]);
         let client = client(&[&node]).with_timeout(SHORT);
         let error = in_time(client.state().set(1, "key", "value")).await.expect_err("no answer");
-        assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{code:?}: {error:?}");
+        assert_matches!(&error, Error::OutcomeUnknown { .. }, "{code:?}: {error:?}");
     };
     let codes = [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal];
     futures::future::join_all(codes.map(check)).await;
@@ -90,7 +91,7 @@ async fn foreign_status_is_not_a_definite_answer() {
 async fn unreachable_cluster_is_not_applied() {
     let client = client_of(vec![closed_address()]).with_timeout(SHORT);
     let error = in_time(client.state().set(1, "key", "value")).await.expect_err("nobody there");
-    assert!(matches!(&error, Error::NotApplied { .. }), "{error:?}");
+    assert_matches!(&error, Error::NotApplied { .. });
     assert!(!error.has_answer());
 }
 
@@ -175,7 +176,7 @@ async fn answer_to_the_first_attempt_alone_leaves_the_outcome_open() {
         gate.open();
     });
     let error = result.expect_err("the second attempt may still be carried out");
-    assert!(matches!(&error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_matches!(&error, Error::OutcomeUnknown { .. });
 }
 
 // guarantee: exactly-once
@@ -186,7 +187,7 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     node.on("set_state", [expired, Action::Grant]);
     let client = client(&[&node]);
     let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
-    assert!(matches!(&error, Error::SessionExpired { session: SESSION, .. }), "{error:?}");
+    assert_matches!(&error, Error::SessionExpired { session: SESSION, .. });
     assert_eq!(error.applied(), Applied::No);
     // The next write opens a new session, whose sequence numbers start afresh.
     in_time(client.state().set(1, "key", "second")).await?;

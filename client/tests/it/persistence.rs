@@ -1,5 +1,6 @@
 //! Tests of the file store: the common store contract, and behaviour specific to directories.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ async fn damaged_file_is_no_load_error_and_names_itself() -> TestResult {
             .await
             .expect_err("it is damaged"),
     ] {
-        assert!(matches!(error, Error::Damaged { .. }), "{error:?}");
+        assert_matches!(error, Error::Damaged { .. });
         assert!(error.to_string().contains(&path.display().to_string()), "{error}");
     }
     // A damaged object can be repaired by overwriting it.

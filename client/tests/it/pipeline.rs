@@ -1,6 +1,8 @@
 //! Small calls share a stream.
 // guarantee: three-outcomes
 
+use std::assert_matches;
+
 use holdfast_client::Error;
 use holdfast_proto::v1;
 use prost::Message as _;
@@ -50,7 +52,7 @@ async fn a_long_request_goes_by_itself() -> Result<(), Error> {
     node.always(Action::Fail(Status::unimplemented("")));
     let refused = in_time(state.set(1, "name", vec![b'7'; 64 << 10])).await;
     let error = refused.expect_err("the node knows no such call");
-    assert!(matches!(&error, Error::Refused { code: Code::Unimplemented, .. }), "{error:?}");
+    assert_matches!(&error, Error::Refused { code: Code::Unimplemented, .. });
     assert_eq!(calls_of_each_message(&node).iter().sum::<usize>(), 2);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Tests `ClusterStore` against nodes that drop connections, lose uploads or refuse calls.
 // guarantee: atomic-saves, unavailable-is-not-missing
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,7 +150,7 @@ async fn load_under_which_all_changes_is_given_up() {
     assert_eq!(store.load(id).await.expect("it loads").len(), 2);
     node.state().objects.is_restless = true;
     let error = in_time(store.load(id)).await.expect_err("its leaf is never of its revision");
-    assert!(matches!(error, Error::Unsteady { tries: 16, .. }), "{error:?}");
+    assert_matches!(error, Error::Unsteady { tries: 16, .. });
     // The root can still be loaded without its children.
     assert_eq!(store.load_alone(id).await.expect("it loads").body, b"root");
 }
@@ -192,10 +193,10 @@ async fn save_that_got_no_ids_was_not_carried_out() {
     node.on("lease_ids", [Action::Hang]);
     let object = Object::new("Small", b"".to_vec());
     let error = in_time(store.save(&object)).await.expect_err("the lease of ids hangs");
-    assert!(matches!(error, Error::Unavailable { applied: Applied::No, .. }), "{error:?}");
+    assert_matches!(error, Error::Unavailable { applied: Applied::No, .. });
     node.always(Action::Grant);
     in_time(store.save(&object)).await.expect("it is saved");
     node.on("save_objects", [Action::Hang]);
     let error = in_time(store.save(&object)).await.expect_err("the save hangs");
-    assert!(matches!(error, Error::Unavailable { applied: Applied::Unknown, .. }), "{error:?}");
+    assert_matches!(error, Error::Unavailable { applied: Applied::Unknown, .. });
 }

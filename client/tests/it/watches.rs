@@ -1,5 +1,6 @@
 //! Watches and followers: as a `Stream`, with cancelled calls, and across a gap.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -24,10 +25,10 @@ async fn stream_continues_after_an_outage_and_ends_after_a_refusal() -> Result<(
     let mut changes = client.watch(WatchOptions::default()).await?.into_stream();
     assert_eq!(changes.try_next().await?.map(|change| change.revision), Some(2));
     node.cut();
-    assert!(matches!(changes.next().await, Some(Err(Error::Unavailable { .. }))));
+    assert_matches!(changes.next().await, Some(Err(Error::Unavailable { .. })));
     node.on("watch", [node.refusal(Code::OutOfRange, "COMPACTED")]);
     let mut rest: Vec<_> = in_time(changes.by_ref().collect()).await;
-    assert!(matches!(rest.pop(), Some(Err(error)) if error.reason() == Some("COMPACTED")));
+    assert_matches!(rest.pop(), Some(Err(error)) if error.reason() == Some("COMPACTED"));
     assert!(changes.next().await.is_none());
     Ok(())
 }

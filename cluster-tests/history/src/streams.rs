@@ -237,6 +237,8 @@ fn check_reads(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
 mod tests {
     //! Tests that a violation of each rule is caught.
 
+    use std::assert_matches;
+
     use super::*;
 
     fn value(text: &str) -> Value {
@@ -349,7 +351,7 @@ mod tests {
         assert_eq!(check_streams(&calls(), &[end.clone(), begin.clone()]), Ok(()));
         let late = Stream { after: 7, ..stream(1, &events()[2..]) };
         let error = check_streams(&calls(), &[begin, late]).expect_err("7 is missing");
-        assert!(matches!(&error, Error::Undecided { .. }), "{error}");
+        assert_matches!(&error, Error::Undecided { .. }, "{error}");
         assert!(error.to_string().contains("revisions 7 to 7"), "{error}");
     }
 

@@ -53,7 +53,7 @@ async fn main() -> anyhow::Result<()> {
     });
     match created.await {
         Ok(created) => {
-            let value = String::from_utf8_lossy(&created.value).into_owned();
+            let value = String::from_utf8_lossy_owned(created.value);
             say(&format!("created {} {value}", created.created));
         }
         Err(ExclusiveError::Callback(reason)) => say(&format!("failed {reason}")),

@@ -301,7 +301,7 @@ impl Cluster {
     pub fn log(&self, index: usize) -> anyhow::Result<String> {
         let node = self.node(index);
         let path = node.lock().log().to_owned();
-        Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
+        Ok(String::from_utf8_lossy_owned(std::fs::read(path)?))
     }
 
     /// Waits until node `index` has logged this text.

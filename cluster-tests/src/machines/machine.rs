@@ -258,7 +258,7 @@ impl Machine {
     /// If the log cannot be read.
     pub fn log(&self) -> anyhow::Result<String> {
         match std::fs::read(lock(&self.node).log()) {
-            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            Ok(bytes) => Ok(String::from_utf8_lossy_owned(bytes)),
             // No node was started.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error).with_context(|| format!("read the log of {self}")),

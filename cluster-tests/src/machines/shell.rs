@@ -62,7 +62,7 @@ impl Machine {
         for pid in self.namespace().processes()? {
             leftovers::note(self.site(), pid)?;
         }
-        let text = String::from_utf8_lossy(&std::fs::read(&said)?).into_owned();
+        let text = String::from_utf8_lossy_owned(std::fs::read(&said)?);
         Ok(Said { success: status.success(), text })
     }
 }

@@ -202,6 +202,8 @@ impl Value for Response {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{Bytes, changesources, creators, import, masters, objects, sessions};
 
@@ -327,9 +329,9 @@ mod tests {
         // The commit has its text 61 times.
         let requests = vec![request(Command::Stm(commit(&"n".repeat(DECODE_BYTES_MAX / 60))))];
         let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
-        assert!(matches!(entry.encode(), Err(CodecError::TooLong { .. })));
+        assert_matches!(entry.encode(), Err(CodecError::TooLong { .. }));
         let bytes = vec![ENTRY_VERSION; DECODE_BYTES_MAX + 1];
-        assert!(matches!(Entry::decode(&bytes), Err(CodecError::TooLong { .. })));
+        assert_matches!(Entry::decode(&bytes), Err(CodecError::TooLong { .. }));
     }
 
     /// The keys that a request relies on, apart from that of a pending removal.

@@ -310,6 +310,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::encoding::CodecError;
     use crate::base::header::Header;
@@ -365,7 +367,7 @@ mod tests {
         // At this time the first session expires, so the entry also removes rows.
         let mut entry = Entry { clock_ms: 50_000, wall_ms: 0, requests };
         let fault = state.apply(at(1, 1), Payload::Batch(&entry));
-        assert!(matches!(fault, Err(Fault::CounterExhausted { .. })), "{fault:?}");
+        assert_matches!(fault, Err(Fault::CounterExhausted { .. }));
         assert_eq!(state, before);
         entry.requests.pop();
         state.apply(at(1, 1), Payload::Batch(&entry)).expect("the first request is sound");

@@ -41,9 +41,7 @@ impl Digest {
     /// The digest as bytes, to be compared with that of another node.
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (chunk, lane) in bytes.chunks_exact_mut(8).zip(self.0) {
-            chunk.copy_from_slice(&lane.to_le_bytes());
-        }
+        bytes.copy_from_slice(self.0.map(u64::to_le_bytes).as_flattened());
         bytes
     }
 }
@@ -69,11 +67,8 @@ fn row_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
         hasher.update(&key_len).update(key).update(value);
         hasher.finalize()
     };
-    let mut lanes = [0; 4];
-    for (lane, chunk) in lanes.iter_mut().zip(hash.as_bytes().chunks_exact(8)) {
-        *lane = chunk.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    }
-    lanes
+    let (lanes, _) = hash.as_bytes().as_chunks();
+    std::array::from_fn(|at| u64::from_le_bytes(lanes[at]))
 }
 
 #[cfg(test)]

@@ -374,6 +374,8 @@ pub(crate) fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], CodecEr
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn key(parts: impl EncodeKey) -> Vec<u8> {
@@ -463,7 +465,7 @@ mod tests {
         assert_eq!(decode(3, &[], 100), Err(CodecError::Empty));
         assert_eq!(decode(4, &bytes, 100), Err(CodecError::UnknownVersion { found: 3, known: 4 }));
         assert_eq!(decode(3, &bytes, 3), Err(CodecError::TooLong { actual: 4, allowed: 3 }));
-        assert!(matches!(decode(3, &bytes[..3], 100), Err(CodecError::Malformed(_))));
+        assert_matches!(decode(3, &bytes[..3], 100), Err(CodecError::Malformed(_)));
         let longer = [bytes.as_slice(), &[0]].concat();
         assert_eq!(decode(3, &longer, 100), Err(CodecError::LeftOver(1)));
     }
@@ -472,8 +474,8 @@ mod tests {
     fn a_length_that_lies_reserves_no_memory() {
         // A string that claims to have 2^60 bytes.
         let bytes = [3, 253, 0, 0, 0, 0, 0, 0, 0, 16];
-        assert!(matches!(decode::<String>(3, &bytes, 100), Err(CodecError::Malformed(_))));
-        assert!(matches!(decode::<Vec<u64>>(3, &bytes, 100), Err(CodecError::Malformed(_))));
+        assert_matches!(decode::<String>(3, &bytes, 100), Err(CodecError::Malformed(_)));
+        assert_matches!(decode::<Vec<u64>>(3, &bytes, 100), Err(CodecError::Malformed(_)));
     }
 
     #[test]

@@ -460,6 +460,8 @@ impl Counter {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const NUMBERS: Table<(String, u64), u64> = Table::new(0x7f, "number");
@@ -556,6 +558,6 @@ mod tests {
         key.push(0);
         rows.insert(key.into(), [1, 1].as_slice().into());
         let view = View { rows: &rows, clock_ms: 0 };
-        assert!(matches!(NUMBERS.scan(view, "a").last(), Some(Err(Fault::CorruptRow { .. }))));
+        assert_matches!(NUMBERS.scan(view, "a").last(), Some(Err(Fault::CorruptRow { .. })));
     }
 }

@@ -1,6 +1,8 @@
 //! Removes everything from the last state of a random history, with whatever leases, queues and uploads it has.
 // guarantee: safe-removal
 
+use std::assert_matches;
+
 use holdfast_machine::removal::{self, Target};
 use holdfast_machine::{
     Command, Refusal, Reply, State, changesources, limits, masters, objects, values,
@@ -16,7 +18,7 @@ pub(crate) fn check(state: &State, random: &mut Random) {
         for target in targets(state, namespace) {
             if random.one_in(3) {
                 let outcome = remove(cluster, namespace, target);
-                assert!(matches!(outcome, Ok(_) | Err(Refusal::InUse { .. })), "{outcome:?}");
+                assert_matches!(outcome, Ok(_) | Err(Refusal::InUse { .. }));
             }
         }
     }

@@ -229,7 +229,7 @@ pub(super) async fn submit(
 pub(super) fn check_piped_response(bytes: usize) -> Result<()> {
     let message = "the response is too large for a pipeline; make this call on its own";
     let fits = bytes <= PIPED_RESPONSE_BYTES_MAX;
-    fits.then_some(()).ok_or_else(|| Status::resource_exhausted(message))
+    fits.ok_or_else(|| Status::resource_exhausted(message))
 }
 
 /// Returns `name`, or the default namespace if `name` is empty.

@@ -94,7 +94,7 @@ impl Share {
         }
         let allowed = self.budget.bytes_max;
         let add = |used: usize| used.checked_add(bytes - self.bytes).filter(|sum| *sum <= allowed);
-        let added = self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let added = self.budget.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.map_err(|used| OverBudget { used, asked: bytes, allowed })?;
         self.bytes = bytes;
         Ok(())

@@ -25,7 +25,7 @@ impl Ready {
         let told = Arc::clone(&due);
         let sending = runtime::spawn(async move {
             runtime::until(deadline, told.notified()).await;
-            if let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
+            if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
                 tracing::warn!(
                     "cannot tell the service manager that the node has started: {error}"
                 );

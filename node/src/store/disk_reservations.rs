@@ -98,7 +98,7 @@ impl Room {
     /// Counts `bytes` against the last measurement. If that does not cover them, the log must reserve them.
     pub(crate) fn take_log_credit(&self, bytes: u64) -> bool {
         let take = |credit: u64| credit.checked_sub(bytes);
-        self.log_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.log_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// The waiting work that needs the most space.

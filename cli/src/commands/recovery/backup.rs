@@ -299,7 +299,7 @@ fn prune(dir: &Path, head: &Head, new: &Path, keep: NonZeroUsize) -> io::Result<
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let stamp = name.strip_prefix("holdfast-").and_then(|rest| rest.strip_suffix(&ending));
+        let stamp = name.strip_circumfix("holdfast-", &ending);
         if stamp.is_some_and(|stamp| stamp.parse::<Timestamp>().is_ok()) && path != new {
             older.push(path);
         }

@@ -75,7 +75,7 @@ pub(super) fn pick_free(count: usize, taken: &BTreeSet<u16>) -> Outcome<Vec<Pair
             (from..from + BLOCK).filter(|port| !taken.contains(port) && try_bind(*port).is_ok()),
         );
         if free.len() >= count * 2 {
-            return Ok(free.chunks_exact(2).take(count).map(|p| (p[0], p[1])).collect());
+            return Ok(free.as_chunks().0.iter().take(count).map(|&[a, b]| (a, b)).collect());
         }
     }
     Err(Failure::new(Code::PortInUse, "there are no free ports")

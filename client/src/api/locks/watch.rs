@@ -63,7 +63,6 @@ impl LockWatch {
     }
 
     /// See [`Watch::into_stream`].
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<LockChange, Error>> {
         self.0.into_stream_of(lock_change)
     }

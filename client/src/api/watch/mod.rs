@@ -119,7 +119,6 @@ impl Watch {
 
     /// Turns the watch into a [`Stream`](futures::Stream) of the results of [`Watch::next`]. The stream continues after
     /// [`Error::Unavailable`], and ends after any other error.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<Change, Error>> {
         self.into_stream_of(change)
     }

@@ -223,6 +223,8 @@ pub(super) fn damaged(reason: String) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proto::load_piece::Piece;
 
     use super::*;
@@ -276,7 +278,7 @@ mod tests {
             vec![Piece::Record(proto::ObjectRecord::default())],
         ] {
             let refused = assemble(pieces.clone());
-            assert!(matches!(refused, Err(Error::Damaged { .. })), "{pieces:?}: {refused:?}");
+            assert_matches!(refused, Err(Error::Damaged { .. }), "{pieces:?}: {refused:?}");
         }
     }
 }

@@ -107,6 +107,8 @@ fn seconds(uri: &Uri, text: &str) -> Result<Duration, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn config(uri: &str) -> Result<ClientConfig, Error> {
@@ -151,7 +153,7 @@ mod tests {
             ("holdfast://a:1/n?timeout_s=NaN", "timeout_s is \"NaN\""),
         ] {
             let error = config(uri).expect_err(uri);
-            assert!(matches!(error, Error::BadUri { .. }), "{error:?}");
+            assert_matches!(error, Error::BadUri { .. });
             assert!(error.to_string().contains(said), "{error}");
         }
     }

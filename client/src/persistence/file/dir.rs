@@ -365,7 +365,7 @@ mod tests {
         let ids = locked.ids()?;
         let body = |id: &Id| {
             let found = locked.object(*id)?.expect("it is listed");
-            Ok(String::from_utf8_lossy(&found.body).into_owned())
+            Ok(String::from_utf8_lossy_owned(found.body))
         };
         ids.iter().map(body).collect()
     }

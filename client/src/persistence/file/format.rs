@@ -177,6 +177,8 @@ fn narrow(size: usize) -> u32 {
 mod tests {
     //! Tests that objects round-trip and that all damage is detected.
 
+    use std::assert_matches;
+
     use super::*;
 
     fn record() -> Record {
@@ -214,15 +216,15 @@ mod tests {
                 let mut damaged = sound.clone();
                 damaged[at] ^= 1 << bit;
                 let found = read(&damaged, Id::LOWEST);
-                assert!(matches!(found, Err(ReadError::Damaged(_))), "byte {at}: {found:?}");
+                assert_matches!(found, Err(ReadError::Damaged(_)), "byte {at}: {found:?}");
             }
             let found = read(&sound[..at], Id::LOWEST);
-            assert!(matches!(found, Err(ReadError::Damaged(_))), "cut at {at}: {found:?}");
+            assert_matches!(found, Err(ReadError::Damaged(_)), "cut at {at}: {found:?}");
         }
         let longer = [sound.as_slice(), b"x"].concat();
-        assert!(matches!(read(&longer, Id::LOWEST), Err(ReadError::Damaged(_))));
+        assert_matches!(read(&longer, Id::LOWEST), Err(ReadError::Damaged(_)));
         let other = read(&sound, Id::HIGHEST);
         let reason = "it contains object 1000000000000000";
-        assert!(matches!(&other, Err(ReadError::Damaged(said)) if said == reason), "{other:?}");
+        assert_matches!(&other, Err(ReadError::Damaged(said)) if said == reason);
     }
 }

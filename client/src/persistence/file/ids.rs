@@ -56,7 +56,7 @@ fn parse(bytes: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(bytes).ok()?;
     let (body, checksum) = text.strip_suffix('\n')?.split_once("crc32 ")?;
     let is_sound = format!("{:08x}", crc32fast::hash(body.as_bytes())) == checksum;
-    let next = body.strip_prefix(MAGIC)?.strip_prefix("\nnext ")?.strip_suffix('\n')?;
+    let next = body.strip_prefix(MAGIC)?.strip_circumfix("\nnext ", '\n')?;
     next.parse().ok().filter(|_| is_sound)
 }
 
@@ -66,6 +66,8 @@ fn damaged(dir: &Locked<'_>, reason: String) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::dir::Dir;
     use super::*;
 
@@ -122,7 +124,7 @@ mod tests {
             bytes[at] ^= 1;
             std::fs::write(&path, bytes)?;
             let refused = lease_at(&locked, 1, 0);
-            assert!(matches!(refused, Err(Error::Damaged { .. })), "byte {at}: {refused:?}");
+            assert_matches!(refused, Err(Error::Damaged { .. }), "byte {at}: {refused:?}");
         }
         std::fs::remove_file(&path)?;
         std::fs::write(temp.path().join((lowest + 99).to_string()), "an object")?;
@@ -135,7 +137,7 @@ mod tests {
         let temp = tempfile::tempdir()?;
         let dir = dir(&temp);
         let locked = dir.write()?;
-        assert!(matches!(lease_at(&locked, 1, u64::MAX), Err(Error::Damaged { .. })));
+        assert_matches!(lease_at(&locked, 1, u64::MAX), Err(Error::Damaged { .. }));
         Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! Handwritten histories: valid ones that the search must accept, and invalid ones that it must reject.
 
+use std::assert_matches;
+
 use holdfast_history::{Answer, Call, Error, Op, Outcome, Rule, STEPS_MAX, check_key, check_keys};
 
 use crate::make::{by, create, delete, found, get, lost, set, set_if, unknown, value, written};
@@ -193,10 +195,8 @@ fn budget_that_is_one_step_short_leaves_it_undecided() {
     let steps = check_key(&calls, STEPS_MAX).expect("it is linearizable");
     assert_eq!(check_key(&calls, steps), Ok(steps));
     let error = check_key(&calls, steps - 1).expect_err("it takes one more");
-    assert!(
-        matches!(error, Error::Undecided { steps: taken, .. } if taken == steps - 1),
-        "{error}"
-    );
+    assert_matches!(error, Error::Undecided { steps: taken, .. } if taken == steps - 1,
+        "{error}");
     assert_eq!(error.rule(), None);
 }
 

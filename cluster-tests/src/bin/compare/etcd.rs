@@ -38,7 +38,7 @@ const MOD_REVISION: i32 = 2;
 pub(crate) fn version() -> anyhow::Result<String> {
     let said = Command::new("etcd").arg("--version").output();
     let said = said.context("there is no etcd; Debian has it in the package etcd-server")?;
-    let said = String::from_utf8_lossy(&said.stdout).into_owned();
+    let said = String::from_utf8_lossy_owned(said.stdout);
     let version = said.lines().next().and_then(|line| line.rsplit(' ').next());
     Ok(format!("etcd {}", version.context("etcd does not say its version")?))
 }

@@ -1,6 +1,7 @@
 //! Exclusive create: only one caller in the cluster runs the callback at a time, and the callback takes effect once per
 //! value.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -176,7 +177,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
         .create_exclusive(object, "overtaken", long, async |creator| {
             let short = ExclusiveOptions { wait: lasting(millis(200)), ..long };
             let waited = other.state().create_exclusive(object, "overtaken", short, made).await;
-            assert!(matches!(waited, Err(ExclusiveError::Waited(_))), "{waited:?}");
+            assert_matches!(waited, Err(ExclusiveError::Waited(_)));
             let plain = other.state().create(object, "overtaken", "plain").await;
             assert!(plain.is_ok_and(|plain| plain.created), "nobody waits for the right");
             assert!(creator.is_live(), "it does not know yet");

@@ -1,6 +1,8 @@
 //! On each surface, every write passes under each kind of fence, and changes nothing under a stale one.
 // guarantee: fenced-writes
 
+use std::assert_matches;
+
 use anyhow::{Context as _, bail, ensure};
 use holdfast_client::stm::{Codec, Content, Interrupt, Key, Plan};
 use holdfast_client::{AnyFence, Client, ExclusiveOptions, HeldLock, LockFence, LockOptions};
@@ -239,7 +241,7 @@ impl Site<'_> {
         );
         let words = Vec::from_iter(line.split(' ').map(|word| word.replace('_', " ")));
         let ended = self.cluster.command(&Vec::from_iter(words.iter().map(String::as_str)))?;
-        assert!(matches!(ended.code, Some(0 | 2 | 5)), "{line}: {ended:?}");
+        assert_matches!(ended.code, Some(0 | 2 | 5), "{line}: {ended:?}");
         ended.ok().map(drop)
     }
 

@@ -52,8 +52,7 @@ async fn what_waits_says_so() -> anyhow::Result<()> {
     read.context("it is piped")??;
     let (json, text) = (json?, cluster.run(&format!("{load} --timeout 300ms"))?);
     cluster.resume(0)?;
-    let seconds =
-        line.strip_prefix("waiting for the cluster (").and_then(|it| it.strip_suffix(" s)\n"));
+    let seconds = line.strip_circumfix("waiting for the cluster (", " s)\n");
     let after = Duration::from_secs_f64(seconds.with_context(|| line.clone())?.parse()?);
     ensure!((LINE_AFTER..=bound(LINE_AFTER)).contains(&after), "{line}");
     text.refused(3, "unreachable", "")?;

@@ -115,7 +115,7 @@ async fn without_room(release: &str, unchanged: &[&str]) -> anyhow::Result<()> {
     let addresses = ["--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
     let mut serve = Command::new(holdfast()?);
     serve.args(["serve", "--moved", "--data-dir"]).arg(dir.join("data")).args(addresses);
-    let said = String::from_utf8_lossy(&serve.output()?.stderr).into_owned();
+    let said = String::from_utf8_lossy_owned(serve.output()?.stderr);
     ensure!(said.contains("error[no-room-to-migrate]") && said.contains("needs 2"), "{said}");
     // The refused start has changed only the modes of these files.
     unpack(&archive, before.path())?;

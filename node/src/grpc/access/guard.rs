@@ -72,7 +72,7 @@ pub(crate) fn admit_role(
 
 fn check_role(node: &Node, name: &str, needs: Needs, caller: &Caller) -> Result<(), Status> {
     let (is_allowed, needs) = has_role(needs, caller);
-    is_allowed.then_some(()).ok_or_else(|| forbidden(node, name, &format!("it needs {needs}")))
+    is_allowed.ok_or_else(|| forbidden(node, name, &format!("it needs {needs}")))
 }
 
 fn forbidden(node: &Node, name: &str, why: &str) -> Status {
@@ -191,7 +191,7 @@ impl Check {
     /// authenticated only once, at its start.
     pub(crate) fn check_present(&self, state: &State) -> Result<(), Status> {
         let is_present = self.caller.as_ref().is_some_and(|caller| caller.is_present(state));
-        is_present.then_some(()).ok_or_else(caller::unknown_token)
+        is_present.ok_or_else(caller::unknown_token)
     }
 
     fn check_owner(

@@ -268,6 +268,8 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use holdfast_machine::{
         Command, Entry, LogPosition, Origin, Payload, Request, State, sessions, values,
     };
@@ -345,10 +347,7 @@ mod tests {
         assert_eq!(fixture.numbers(0, 1), Ok((vec![2], 2)), "one at least");
         let run = fixture.history.behind(5, usize::MAX).expect("it is kept");
         let events = run.revisions[0].events().expect("they can be read");
-        assert!(
-            matches!(events, [Event::State(values::Event::ObjectCreated { .. })]),
-            "{events:?}"
-        );
+        assert_matches!(events, [Event::State(values::Event::ObjectCreated { .. })]);
     }
 
     // guarantee: bounded-watch-history

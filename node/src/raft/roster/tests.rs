@@ -1,6 +1,8 @@
 //! Tests how nodes identify each other.
 // guarantee: cluster-identity
 
+use std::assert_matches;
+
 use super::greeting::Stranger;
 use super::memory::forgotten;
 use super::*;
@@ -76,7 +78,7 @@ fn callers_of_other_clusters_and_directories_are_sent_away() {
     let good = caller(&one, Some(2));
     let foreign = Caller { cluster_id: "0200".to_owned(), ..good.clone() };
     let refused = two.admit(&foreign, Asks::Other, false);
-    assert!(matches!(refused, Err(Unwelcome::OtherCluster { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Unwelcome::OtherCluster { .. }));
     let wiped = Caller { incarnation: 99, ..good.clone() };
     let refused = two.admit(&wiped, Asks::Other, false);
     assert_eq!(refused, Err(Unwelcome::OtherDirectory { node: 1, known: 11, found: 99 }));
@@ -118,13 +120,13 @@ fn an_answer_counts_only_from_whom_was_asked() {
     // A leader may dial a member's address and reach itself. It must not count that answer as a second replica.
     let itself = one.answer(&one.greeting(Some(2)));
     let stranger = one.recognise(2, "here:7481", &itself);
-    assert!(matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. })));
+    assert_matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. }));
     // n3 answers at n2's address. From then on, n1 looks for n3 at that address first.
     let answer = three.answer(&one.greeting(Some(2)));
     assert!(one.recognise(2, "n2:7481", &answer).is_err());
     assert_eq!(one.endpoints(3), ["n2:7481", "n3:7481"]);
     let newcomer = peer::HelloResponse { incarnation: 12, ..Default::default() };
-    assert!(matches!(one.recognise(2, "x:1", &newcomer), Err(Stranger::Newcomer { .. })));
+    assert_matches!(one.recognise(2, "x:1", &newcomer), Err(Stranger::Newcomer { .. }));
 }
 
 #[test]
@@ -138,7 +140,7 @@ fn an_older_directory_is_noticed_by_its_number_of_starts() {
     assert_eq!(one.recognise(2, "n2:7481", &at_start(3)), Ok(()));
     assert_eq!(one.recognise(2, "n2:7481", &at_start(4)), Ok(()));
     let forgetful = one.recognise(2, "n2:7481", &at_start(3));
-    assert!(matches!(forgetful, Err(Stranger::Forgetful { node: 2, .. })), "{forgetful:?}");
+    assert_matches!(forgetful, Err(Stranger::Forgetful { node: 2, .. }));
     // The node learns of its data loss from the greeting, even if the greeting's sender has restarted.
     drop(one);
     let one = roster(&dir, 1, 2);

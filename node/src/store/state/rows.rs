@@ -173,6 +173,8 @@ pub(crate) fn check(value: &[u8], bytes: usize, crc: u32) -> Result<(), RowError
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn value(bytes: usize) -> Vec<u8> {
@@ -212,10 +214,10 @@ mod tests {
         assert_eq!(join(&cut.head, &parts[..2]), Err(RowError::Missing(3)));
         let mut swapped = parts.clone();
         swapped.swap(0, 1);
-        assert!(matches!(join(&cut.head, &swapped), Err(RowError::Checksum { .. })));
+        assert_matches!(join(&cut.head, &swapped), Err(RowError::Checksum { .. }));
         let mut short = parts.clone();
         short[0] = &parts[0][1..];
-        assert!(matches!(join(&cut.head, &short), Err(RowError::Length { .. })));
+        assert_matches!(join(&cut.head, &short), Err(RowError::Length { .. }));
         let newer = [&[VERSION + 1], &cut.head[1..]].concat();
         assert_eq!(join(&newer, &parts), Err(RowError::Newer(VERSION + 1)));
         assert_eq!(join(&cut.head[..5], &parts), Err(RowError::Short(5)));

@@ -70,7 +70,7 @@ impl Node {
             }
             None => trust::invitations(&state).map_err(failed)?.iter().any(is_its),
         };
-        is_welcome.then_some(()).ok_or(Refused::NotInvited)
+        is_welcome.ok_or(Refused::NotInvited)
     }
 
     fn must_be_admitted(&self, seed: &trust::Seed, name: &str) -> Result<(), Refused> {

@@ -30,7 +30,7 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
         VERDICTS.map(|(it, name)| ([("verdict", name.to_owned())], u64::from(it == verdict))),
     )?;
     // If this node cannot judge the cluster's health, omit `cluster_can_lose` and the per-member samples.
-    let judged = Some(&health).filter(|_| verdict != Verdict::Unspecified);
+    let judged = (verdict != Verdict::Unspecified).then_some(&health);
     page.gauge_by(
         "cluster_can_lose",
         "Voters that may fail now without stopping writes",

@@ -65,7 +65,7 @@ fn named(headers: &HeaderMap, name: &HeaderName) -> Result<Named> {
     if lines.is_empty() {
         return Ok(Named { revisions: None, is_absent: false });
     }
-    let list = String::from_utf8_lossy(&lines.join(&b',')).into_owned();
+    let list = String::from_utf8_lossy_owned(lines.join(&b','));
     if list.trim() == "*" {
         return Ok(Named { revisions: Some(Revisions::Any), is_absent: false });
     }

@@ -156,7 +156,7 @@ def test_masters_share_a_source_through_all_events(kind, rounds, tmp_path, reque
 
 
 def test_the_http_example_outlasts_connections_that_close_at_once(tmp_path):
-    """The first such `fetch` of Node 20 never ends, and does not keep the process alive."""
+    """Fails on Node.js 20, where the first such `fetch` never ends and the process exits."""
     program = tmp_path / "master.mjs"
     program.write_text(http_example())
     with socket.create_server(("127.0.0.1", 0)) as server:
