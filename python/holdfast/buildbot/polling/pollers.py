@@ -38,6 +38,8 @@ from holdfast.buildbot.polling.poll_times import failure_of
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
     from buildbot.util.service import ClusteredBuildbotService
     from twisted.python.failure import Failure
 
@@ -337,11 +339,12 @@ class _Mercurial(Poller):
             note(f"{self.service.name!r}: unknown revision {number}, starting at the newest one")
             del self.service.lastRev[branch]
 
-    async def _revisions(self, list_: Call, revset: str) -> list[list[str]]:
+    async def _revisions(
+        self, list_: Callable[[str], Awaitable[list[list[str]]]], revset: str
+    ) -> list[list[str]]:
         last, is_range, head = revset.partition("::")
         if not is_range:
-            found: list[list[str]] = await list_(revset)
-            return found
+            return await list_(revset)
         found = await list_(f"present({last})::{head}")
         if not found and not await self._list(f"present({last})"):
             # The last revision was removed from the repository, or could not be pulled.

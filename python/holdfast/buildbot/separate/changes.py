@@ -8,7 +8,7 @@ Changes from other sources, such as web hooks and ``buildbot sendchange``, are a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, cast
 
 from twisted.internet import defer, task
 
@@ -78,15 +78,12 @@ class Changes:
 
     async def _add_marked(self, *args: Any, **change: Any) -> int | None:
         poll = current.get()
-        added: int | None
         if poll is None:
-            added = await defer.maybeDeferred(self._add, *args, **change)
-            return added
+            return cast("int", await defer.maybeDeferred(self._add, *args, **change))
         poll.check()
         if poll.is_over and not poll.marks.has_state:
             # A stateless listener: its next owner will not find the change again.
-            added = await run_in(adding, poll, self._add, *args, **change)
-            return added
+            return cast("int", await run_in(adding, poll, self._add, *args, **change))
         await self._load_marks(poll)
         self._leave_to_next_owner(poll)
         poll.check()

@@ -22,7 +22,7 @@ from holdfast.buildbot.core.definitions import Walk, stock_bases
 from holdfast.buildbot.core.notes import note
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Awaitable, Iterable
 
 Published = dict[str, Any]
 
@@ -170,7 +170,7 @@ class GitScope(Scope):
             # This master then polls, and Buildbot logs the error.
             return True
 
-    async def _list(self, list_: Callable[[], Any]) -> list[str]:
+    async def _list(self, list_: Callable[[], Awaitable[list[str]]]) -> list[str]:
         self._listed = await list_()
         return self._listed
 
