@@ -85,7 +85,7 @@ fn serve_line(serve: &ServeArgs, matches: &ArgMatches) -> Outcome<String> {
 }
 
 /// Re-executes as `holdfast join -` to hide the join line, because every user can read a process's arguments.
-fn restart_without(argument: &str, line: &JoinLine) -> io::Result<std::convert::Infallible> {
+fn restart_without(argument: &str, line: &JoinLine) -> io::Result<!> {
     let mut input = std::fs::File::from(memfd_create("join", MemfdFlags::CLOEXEC)?);
     input.write_all(line.encode().as_bytes())?;
     input.rewind()?;

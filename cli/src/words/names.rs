@@ -1,6 +1,5 @@
 //! The names of nodes and objects on the command line.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 
@@ -48,7 +47,7 @@ pub(crate) struct ObjectName {
 }
 
 impl FromStr for ObjectName {
-    type Err = Infallible;
+    type Err = !;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (class, name) = text.split_once('/').unwrap_or(("cli", text));

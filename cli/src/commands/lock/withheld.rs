@@ -1,6 +1,5 @@
 //! Locks that a restored, recovered or forked cluster withholds, because their old holders may still run.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use holdfast_client::{LockHolder, LockUse, Reason};
@@ -19,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const EXPLAIN_MAX: Duration = Duration::from_millis(500);
 
 /// Tells a waiter if the lock is withheld. Reads the lock once in each cluster that the client uses.
-pub(super) async fn tell(connection: &Connection, name: &str, output: Output) -> Infallible {
+pub(super) async fn tell(connection: &Connection, name: &str, output: Output) -> ! {
     let mut read_in = None;
     loop {
         sleep(LOOK_EVERY).await;

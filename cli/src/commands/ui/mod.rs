@@ -9,7 +9,6 @@ mod access;
 mod browser;
 mod nodes;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -114,7 +113,7 @@ async fn listen(port: u16) -> Outcome<(TcpListener, u16)> {
     Ok((listener, port))
 }
 
-async fn accept(listener: &TcpListener, proxy: &Arc<Proxy>) -> Infallible {
+async fn accept(listener: &TcpListener, proxy: &Arc<Proxy>) -> ! {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve(Arc::clone(proxy), stream))),
@@ -137,7 +136,7 @@ async fn serve(proxy: Arc<Proxy>, stream: TcpStream) {
                 Err(refused) => refused.response(),
             };
             guard::protect(response.headers_mut());
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     // hyper needs a timer for its default timeout, which closes a connection that sends no request for 30 s.

@@ -5,7 +5,6 @@
 //! - Each request gets a fresh page or an error. Nothing is cached, so a stale page cannot show a healthy cluster.
 //! - The token is sent only over TLS, and only to a node verified against the CA in the same credential file.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -75,7 +74,7 @@ impl Nodes {
     }
 
     /// Keeps the endpoints up to date as nodes join or move.
-    pub(super) async fn follow_members(&self) -> Infallible {
+    pub(super) async fn follow_members(&self) -> ! {
         loop {
             tokio::time::sleep(MEMBERS_EVERY).await;
             self.add_members().await;

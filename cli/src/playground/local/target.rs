@@ -3,7 +3,6 @@
 //! Each looks up all its targets before it changes any, and prints one answer for each.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::str::FromStr;
 
 use super::control::{Ended, Process};
@@ -26,7 +25,7 @@ enum Found {
 }
 
 impl FromStr for Target {
-    type Err = Infallible;
+    type Err = !;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Ok(text.parse().map_or_else(|_| Self::Master(text.to_owned()), Self::Node))

@@ -1,6 +1,5 @@
 //! A call-level proxy that loses some requests and some replies. A lost call either fails at once or hangs forever.
 
-use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -99,14 +98,14 @@ impl<S: NamedService> NamedService for Relay<S> {
     const NAME: &'static str = S::NAME;
 }
 
-type Carried = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
+type Carried = Pin<Box<dyn Future<Output = Result<http::Response<Body>, !>> + Send>>;
 
 impl<S: 'static> Service<http::Request<Body>> for Relay<S> {
     type Response = http::Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Carried;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -1,7 +1,5 @@
 //! A node takes no part with a release below the floor. A stand-in that only answers `Hello` plays that release.
 
-use std::convert::Infallible;
-
 use anyhow::{Context as _, ensure};
 use futures::future::ready;
 use holdfast_cluster_tests::{
@@ -112,7 +110,7 @@ async fn answer_as_old(listener: TcpListener, hello: peer::HelloResponse) -> any
     let service = service_fn(move |request: http::Request<tonic::body::Body>| {
         let mut grpc = tonic::server::Grpc::new(ProstCodec::default());
         let answer = answer.clone();
-        async move { Ok::<_, Infallible>(grpc.unary(answer, request).await) }
+        async move { Ok::<_, !>(grpc.unary(answer, request).await) }
     });
     let incoming = TcpListenerStream::new(listener);
     Ok(tonic::transport::Server::builder().serve_with_incoming(service, incoming).await?)

@@ -3,7 +3,6 @@
 //! Each copy is a master of the change source `holdfast:spread`. All copies read the cluster, and the owner moves.
 //! That claim only keeps their plans from crossing: each move is safe by itself, so none carries a fence.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use holdfast_client::{Client, Code as Status, Error, StandbyHandle, StandbyStatus};
@@ -143,7 +142,7 @@ async fn compete(client: &Client) -> Result<StandbyHandle, Error> {
     let standby = client.standby(CLAIM, &format!("{CLAIM}:{host}")).grace(GRACE);
     Ok(standby.spawn(|turn| async move {
         turn.wait_stopping(Duration::MAX).await;
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     }))
 }
 

@@ -2,7 +2,6 @@
 //!
 //! A node sees the proxy's user in place of the caller's. So the proxy refuses the users that the nodes refuse.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -106,7 +105,7 @@ async fn admit(users: Arc<Users>, caller: TcpStream) -> Option<TcpStream> {
 /// Answers each request as a node would.
 async fn refuse(user: ForeignUser, caller: TcpStream) {
     let service = service_fn(move |request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(Refused::of_user(user).await.response_to(request.headers()))
+        Ok::<_, !>(Refused::of_user(user).await.response_to(request.headers()))
     });
     let server = auto::Builder::new(TokioExecutor::new());
     let served = server.serve_connection(TokioIo::new(caller), service);

@@ -20,7 +20,6 @@ mod backlog;
 mod events;
 mod follower;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -59,7 +58,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
     });
     let events = events.map(|event| {
         let last_words = |end| events::comment(&format!("the stream ends: {}", cause_of(&end)));
-        Ok::<_, Infallible>(event.unwrap_or_else(last_words))
+        Ok::<_, !>(event.unwrap_or_else(last_words))
     });
     let mut response = answer::typed("text/event-stream", Body::from_stream(events));
     // nginx would otherwise hold events back until its buffer is full.
