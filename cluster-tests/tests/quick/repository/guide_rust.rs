@@ -3,7 +3,6 @@
 //! All but the masters also run. Those would take over the signals of the test process. The server is a program of its
 //! own, `src/bin/guide_server.rs`, which the system tier runs.
 
-use std::assert_matches;
 use std::path::Path;
 
 use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, wait_for};
@@ -314,6 +313,6 @@ async fn watches(client: holdfast_client::Client) -> Outcome {
 
     client.state().set(id, "last_build", "19").await?;
     let change = watch.next().await?;
-    assert_matches!(change.event, Event::StatePut { value, .. } if value == b"19");
+    assert!(matches!(change.event, Event::StatePut { value, .. } if value == b"19"));
     Ok(())
 }
