@@ -34,5 +34,5 @@ need_profdata() {
     touch "$1/llvm-$llvm/complete"
   fi
   "$profdata" --version | grep -q "LLVM version $llvm\." ||
-    refuse "$profdata does not work; $remedy"
+    refuse "$profdata does not work; remove $1/llvm-$llvm to fetch it again, $remedy"
 }

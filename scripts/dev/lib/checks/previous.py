@@ -49,7 +49,7 @@ def run(kind: str) -> list[str]:
     _make_copy(copy, commit, _OLD_PATHS[language])
     if kind == "python":
         _keep_private_names(copy, commit)
-        # A test program is there, unless it lies beside the server.
+        # The old tests look here for holdfast-library-user, if it is not beside the server.
         if not (debug := copy / "target/debug").is_symlink():
             debug.symlink_to(target / "debug")
     _set_environment(copy, server)
