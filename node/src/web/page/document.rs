@@ -18,8 +18,8 @@ use super::sizes::Sizes;
 use super::text::{Clock, Shown as _};
 use crate::monitoring::diagnosis::Level;
 
-const STYLE: &str = include_str!("templates/page.css");
-const SCRIPT: &str = include_str!("templates/page.js");
+const STYLE: &str = include_str!("../../../templates/page.css");
+const SCRIPT: &str = include_str!("../../../templates/page.js");
 
 /// The content security policy. It allows only the page's style and script, the icons in the style, and requests to the
 /// page's own origin.

@@ -1,7 +1,7 @@
 //! The status page: one read-only HTML document at `/`, with inline style and script.
 //!
 //! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`,
-//! `namespaces`, `lists`, `sizes` and `events` prepare their parts of the page, and `templates/` has the markup. The
+//! `namespaces`, `lists`, `sizes` and `events` prepare their parts of the page, and `node/templates` has the markup. The
 //! script refreshes by refetching the same document.
 //!
 //! Invariants:
