@@ -96,6 +96,8 @@ pub struct Config {
     pub log_keep_entries: u64,
     /// Maximum total size of the state's keys and values, in bytes. Writes that would exceed it are refused.
     pub quota_bytes: u64,
+    /// The memory that the rows may take, in bytes, if that is limited. At this limit, the quota counts as full.
+    pub rows_memory_bytes: Option<u64>,
     /// The memory limit of the process in bytes, if it has one. The limits on requests and answers in flight follow it.
     pub memory_limit_bytes: Option<u64>,
     /// Free space to keep on the data directory's disk, in bytes; 0 disables the check. If less space is free, writes
@@ -144,6 +146,7 @@ impl Config {
             snapshot_every_entries: 50_000,
             log_keep_entries: 10_000,
             quota_bytes: 2 << 30,
+            rows_memory_bytes: None,
             memory_limit_bytes: None,
             disk_floor_bytes: 256 << 20,
             log_format: LogFormat::Text,

@@ -1,4 +1,5 @@
-//! Derives the quota (the size limit of the replicated state) from the memory limit of a container or systemd unit.
+//! Derives the default limits of the replicated state from the memory limit of a container or systemd unit, and from the
+//! machine's memory.
 
 use std::fs;
 use std::path::Path;
@@ -11,6 +12,9 @@ const BYTES_PER_STATE_BYTE: u64 = 8;
 const QUOTA_BYTES_MIN: u64 = 4 << 20;
 /// cgroups v1 shows a missing limit as a number above this one.
 const LIMIT_BYTES_MAX: u64 = 1 << 62;
+/// The rows get one of this many parts of the machine's memory. A node that receives a snapshot briefly has two states,
+/// and the last part is for requests and for other programs.
+const MACHINE_PARTS: u64 = 3;
 
 /// The memory limit of this process, if it has one.
 pub(crate) fn limit_bytes() -> Option<u64> {
@@ -22,6 +26,23 @@ pub(crate) fn limit_bytes() -> Option<u64> {
 pub(crate) fn quota_bytes() -> Option<u64> {
     let limit = limit_bytes()?;
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
+}
+
+/// The memory that the rows may take on this machine.
+pub(crate) fn rows_memory_bytes() -> Option<u64> {
+    // The file comes first, because lxcfs shows a container's own memory there. `ProcSubset=pid` hides the file.
+    let shown = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
+    let total = shown.or_else(|| {
+        let system = rustix::system::sysinfo();
+        u64::try_from(u128::from(system.totalram) * u128::from(system.mem_unit)).ok()
+    });
+    total.map(|total| total / MACHINE_PARTS)
+}
+
+/// See proc_meminfo(5).
+fn total_bytes(meminfo: &str) -> Option<u64> {
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// Returns the lowest memory limit among a process's cgroups and their ancestors, for cgroups(7) v1 or v2. The root

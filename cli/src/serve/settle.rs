@@ -3,7 +3,6 @@
 use std::env;
 use std::path::PathBuf;
 
-use holdfast_node::Users;
 use holdfast_node::config::{Config, Start};
 
 use super::args::ServeArgs;
@@ -57,12 +56,14 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     set(&mut config.log_keep_entries, args.log_keep_entries, file.log_keep_entries);
     config.memory_limit_bytes = cgroup::limit_bytes();
     config.quota_bytes = config.quota_bytes.min(cgroup::quota_bytes().unwrap_or(u64::MAX));
-    set(&mut config.quota_bytes, args.quota_bytes, file.quota_bytes);
+    match args.quota_bytes.or(file.quota_bytes) {
+        Some(chosen) => config.quota_bytes = chosen,
+        None => config.rows_memory_bytes = cgroup::rows_memory_bytes(),
+    }
     set(&mut config.disk_floor_bytes, args.disk_floor_bytes, file.disk_floor_bytes);
     config.log_format = args.log_format.or(file.log_format).unwrap_or(config.log_format);
     config.unsafe_no_sync = args.unsafe_no_sync;
     config.validate()?;
-    Users::new(&config.allow_user)?;
     addresses::check(&config)?;
     Ok(config)
 }

@@ -2,26 +2,41 @@
 //!
 //! The caller is the user that owns the other end of the connection, so a relay counts as the user that runs it.
 //!
+//! A name may get its id only after the start: a directory service can be late, and systemd's `DynamicUser` exists only
+//! while its service runs. So the names are looked up again before a caller is refused.
+//!
 //! Invariant: a caller is served only if the kernel names its user.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{fs, io};
 
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 
 use super::sock_diag::SockDiag;
-use crate::config::Invalid;
+use crate::runtime::{self, Instant, locked};
 
 /// The word in `allow_user` that admits every caller.
 const ALL: &str = "all";
 /// The default of `/proc/sys/kernel/overflowuid`.
 const OVERFLOW_UID: u32 = 65_534;
+/// The pause between two lookups of the names, so that refused callers cannot flood a directory service.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The users that a listener serves.
 pub struct Users {
-    /// `None` admits every caller, without asking the kernel.
-    allowed: Option<BTreeSet<u32>>,
+    /// Whether every caller is admitted, without asking the kernel.
+    admits_all: bool,
+    own: u32,
+    /// The id of each name, or `None` if it never had one. A failed lookup keeps the last id.
+    named: Mutex<BTreeMap<String, Option<u32>>>,
+    /// A single permit, held during a lookup, which may hang.
+    looking: Arc<Semaphore>,
+    /// When the last lookup for a caller ended.
+    looked: Mutex<Option<Instant>>,
     /// The id that all users outside this process's user namespace have, if there are such users.
     unmapped: Option<u32>,
     kernel: SockDiag,
@@ -38,44 +53,85 @@ pub enum ForeignUser {
     Unknown,
 }
 
+/// A caller that was not served when it connected, and the users among which it may be by now.
+pub(crate) type Unadmitted = (ForeignUser, Arc<Users>);
+
 impl Users {
     /// Admits this process's user, root, and `names`: user names, user ids, or `all`.
-    ///
-    /// # Errors
-    /// If a name is unknown to the system's user database.
-    pub fn new(names: &[String]) -> Result<Users, Invalid> {
-        let mut ids = BTreeSet::from([0, rustix::process::geteuid().as_raw()]);
-        for name in names.iter().filter(|name| *name != ALL) {
-            let id = uzers::get_user_by_name(name).map(|user| user.uid());
-            ids.insert(id.or_else(|| name.parse().ok()).ok_or_else(|| Invalid {
-                field: "allow-user",
-                value: format!("{name:?}"),
-                rule: "it must be the name of a user of this machine, a user id, or all",
-            })?);
+    /// Blocks on the user database.
+    pub fn new(names: &[String]) -> Users {
+        let named = names.iter().filter(|name| *name != ALL).map(|it| (it.clone(), id_of(it)));
+        Users {
+            admits_all: names.iter().any(|name| name == ALL),
+            own: rustix::process::geteuid().as_raw(),
+            named: Mutex::new(named.collect()),
+            looking: Arc::new(Semaphore::new(1)),
+            looked: Mutex::new(None),
+            unmapped: unmapped(),
+            kernel: SockDiag::default(),
         }
-        let allowed = names.iter().all(|name| name != ALL).then_some(ids);
-        Ok(Users { allowed, unmapped: unmapped(), kernel: SockDiag::default() })
+    }
+
+    /// The names that the user database has not known so far.
+    pub fn unknown(&self) -> Vec<String> {
+        let named = locked(&self.named);
+        named.iter().filter(|(_, id)| id.is_none()).map(|(name, _)| name.clone()).collect()
     }
 
     /// Looks up the caller of an accepted connection. Returns `None` if it is served. Takes microseconds.
+    /// Ask [`Users::admits_after_lookup`] before refusing the caller.
     ///
     /// # Errors
     /// If the connection was reset, or the kernel does not answer.
     pub fn foreign(&self, accepted: &TcpStream) -> io::Result<Option<ForeignUser>> {
-        let Some(allowed) = &self.allowed else { return Ok(None) };
+        if self.admits_all {
+            return Ok(None);
+        }
         let owner = self.kernel.owner(accepted.peer_addr()?, accepted.local_addr()?)?;
         // After a reset, the answer could be about a new connection between the same addresses.
         accepted.peer_addr()?;
         Ok(match owner {
             None => Some(ForeignUser::Unknown),
             Some(_) if owner == self.unmapped => Some(ForeignUser::Unmapped),
-            Some(id) => (!allowed.contains(&id)).then_some(ForeignUser::Id(id)),
+            Some(id) => (!self.admits(id)).then_some(ForeignUser::Id(id)),
         })
+    }
+
+    /// Looks the names up again, at most once a second, and returns whether one of them is this caller now.
+    pub async fn admits_after_lookup(self: Arc<Self>, user: ForeignUser) -> bool {
+        let ForeignUser::Id(id) = user else { return false };
+        if !self.admits(id)
+            && let Ok(permit) = Arc::clone(&self.looking).acquire_owned().await
+            && locked(&self.looked).is_none_or(|at| runtime::now() >= at + LOOKUP_PAUSE)
+        {
+            let users = Arc::clone(&self);
+            runtime::blocking(move || {
+                users.look_up();
+                drop(permit);
+            })
+            .await;
+        }
+        self.admits(id)
+    }
+
+    fn admits(&self, id: u32) -> bool {
+        id == 0 || id == self.own || locked(&self.named).values().any(|named| *named == Some(id))
+    }
+
+    fn look_up(&self) {
+        let before = locked(&self.named).clone();
+        for (name, was) in before {
+            if let Some(id) = id_of(&name).filter(|id| Some(*id) != was) {
+                tracing::info!("the user {name:?} of --allow-user now has the id {id}");
+                locked(&self.named).insert(name, Some(id));
+            }
+        }
+        *locked(&self.looked) = Some(runtime::now());
     }
 
     /// Checks that the kernel can tell users apart, by asking it who owns this process's listener at `addr`.
     pub(crate) fn check_kernel(&self, addr: SocketAddr) -> io::Result<()> {
-        if self.allowed.is_none() {
+        if self.admits_all {
             return Ok(());
         }
         let why = match self.kernel.owner(addr, SocketAddr::new(addr.ip(), 0))? {
@@ -83,9 +139,7 @@ impl Users {
             owner if owner == self.unmapped => {
                 "in this user namespace, all users outside it have the id of the node's user"
             }
-            owner if owner != Some(rustix::process::geteuid().as_raw()) => {
-                "it names another user for the node's own socket"
-            }
+            owner if owner != Some(self.own) => "it names another user for the node's own socket",
             Some(_) => return Ok(()),
         };
         Err(io::Error::other(why))
@@ -108,6 +162,11 @@ impl ForeignUser {
             ForeignUser::Unknown => unnamed("a caller whose socket is closed or cannot be found"),
         }
     }
+}
+
+/// The id of a user's name, or the number that `name` spells. Blocks on the user database.
+fn id_of(name: &str) -> Option<u32> {
+    uzers::get_user_by_name(name).map(|user| user.uid()).or_else(|| name.parse().ok())
 }
 
 /// See user_namespaces(7), "Unmapped user and group IDs". A kernel without user namespaces has no `uid_map`.

@@ -19,7 +19,7 @@ use crate::grpc::peer::gate::Gate;
 use crate::runtime::watch;
 use crate::security::audit;
 use crate::security::certificates;
-use crate::security::users::{ForeignUser, Users};
+use crate::security::users::{Unadmitted, Users};
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
@@ -76,15 +76,16 @@ impl Handshakes {
     }
 
     /// Looks the caller's user up, if the node checks users. After an error, the caller may try again.
-    fn foreign_user(&self, stream: &TcpStream) -> io::Result<Option<ForeignUser>> {
+    fn foreign_user(&self, stream: &TcpStream) -> io::Result<Option<Unadmitted>> {
         if !self.gate.security().checks_users() {
             return Ok(None);
         }
-        self.users.foreign(stream).inspect_err(|error| {
+        let foreign = self.users.foreign(stream).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotConnected {
                 audit::refused("a caller", format_args!("cannot look up its user: {error}"));
             }
-        })
+        })?;
+        Ok(foreign.map(|user| (user, Arc::clone(&self.users))))
     }
 
     /// Whether clients can verify this node. A new node can be ready before [`trust::follow`] has noticed the CA in its
@@ -99,7 +100,7 @@ impl Handshakes {
         &self,
         stream: TcpStream,
         remote: SocketAddr,
-        foreign_user: Option<ForeignUser>,
+        foreign_user: Option<Unadmitted>,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
         let accepted =
             TlsAcceptor::from(Arc::new(self.gate.security().server())).accept(stream).await;

@@ -53,7 +53,6 @@ use crate::request::budget::Budget;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::runtime::watch;
-use crate::security::users::Users;
 use crate::store::{DataDir, sync};
 use crate::tasks::disk_watch;
 use crate::tasks::health::timeline::Timeline;
@@ -88,8 +87,7 @@ pub fn serve_with(
 }
 
 async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), ServeError> {
-    let users = config.validate().and_then(|()| Users::new(&config.allow_user));
-    let users = users.map_err(|invalid| ServeError::invalid(&invalid))?;
+    config.validate().map_err(|invalid| ServeError::invalid(&invalid))?;
     sync::set_unsafe_no_sync(config.unsafe_no_sync);
     let (ready, (stop_reason, mut stopped_for)) = (Ready::new(), watch::channel(None));
     let dir = open(&config, stop_reason.clone())?;
@@ -102,8 +100,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let gate = Gate::new(security);
     let waiting = seed::waiting(seed.as_ref(), &config, &dir, &gate)?;
     let budget = Budget::new(config.memory_limit_bytes);
-    let mut servers =
-        Servers::start(&gate, &dir, &config, waiting.as_ref(), sockets, users, &budget)?;
+    let mut servers = Servers::start(&gate, &dir, &config, waiting.as_ref(), sockets, &budget)?;
     let entry = Entry {
         config: &config,
         access: &access,

@@ -25,7 +25,7 @@ use crate::grpc::header::is_grpc;
 use crate::grpc::peer::gate::Gate;
 use crate::request::node::Node;
 use crate::security::audit;
-use crate::security::users::ForeignUser;
+use crate::security::users::{ForeignUser, Unadmitted};
 use crate::web;
 use crate::web::guard::{self, Guard, Refused};
 
@@ -71,7 +71,7 @@ pub(super) fn not_found() -> Response {
 async fn client_port(State(front): State<Arc<Front>>, request: Request, next: Next) -> Response {
     let (version, path) = (request.version(), request.uri().path());
     let foreign_user = front.guard.foreign_user(&request).filter(|_| !is_probe(path));
-    let mut response = if let Some(user) = foreign_user {
+    let mut response = if let Some(user) = still_foreign(foreign_user).await {
         front.node.iter().for_each(|node| node.counters.refused(Reason::ForeignUser.as_str_name()));
         Box::pin(refuse(user, request)).await
     } else if UNGUARDED.contains(&path) {
@@ -100,10 +100,17 @@ async fn peer_port(
 ) -> Response {
     // A joining node does not know yet whether its cluster checks users, and the leader greets it first.
     let is_open = gate.peers().is_none() && request.uri().path() == HELLO;
-    match guard.foreign_user(&request).filter(|_| !is_open) {
+    let foreign_user = guard.foreign_user(&request).filter(|_| !is_open);
+    match still_foreign(foreign_user).await {
         Some(user) => Box::pin(refuse(user, request)).await,
         None => only_grpc(&guard, request, next).await,
     }
+}
+
+/// Asks for each request, because a connection can be older than its user's name.
+async fn still_foreign(caller: Option<Unadmitted>) -> Option<ForeignUser> {
+    let (user, users) = caller?;
+    (!Box::pin(users.admits_after_lookup(user)).await).then_some(user)
 }
 
 async fn refuse(user: ForeignUser, request: Request) -> Response {

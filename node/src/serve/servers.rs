@@ -61,10 +61,15 @@ impl Servers {
         config: &Config,
         waiting: Option<&Arc<Waiting>>,
         Sockets { client, peer }: Sockets,
-        users: Users,
         budget: &Budget,
     ) -> Result<Servers, ServeError> {
         let client_addr = client.local_addr().map_err(ServeError::socket)?;
+        let users = Users::new(&config.allow_user);
+        for name in users.unknown() {
+            tracing::warn!(
+                "the user {name:?} of --allow-user does not exist; it is admitted once it does"
+            );
+        }
         if gate.security().checks_users() {
             users.check_kernel(client_addr).map_err(|error| ServeError::users_unknown(&error))?;
         }

@@ -32,7 +32,7 @@ use crate::grpc::status::to_stranger;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::security::Security;
-use crate::security::users::ForeignUser;
+use crate::security::users::{ForeignUser, Unadmitted};
 
 /// Refuses the requests that a foreign web site might have sent through its visitor's browser.
 #[derive(Clone)]
@@ -94,8 +94,8 @@ impl Guard {
     }
 
     /// The request's user, if the node does not serve it. A cluster that is secured later asks for credentials instead.
-    pub(crate) fn foreign_user<B>(&self, request: &Request<B>) -> Option<ForeignUser> {
-        let user = request.extensions().get::<Arc<Link>>()?.foreign_user?;
+    pub(crate) fn foreign_user<B>(&self, request: &Request<B>) -> Option<Unadmitted> {
+        let user = request.extensions().get::<Arc<Link>>()?.foreign_user.clone()?;
         self.security.as_ref()?.checks_users().then_some(user)
     }
 

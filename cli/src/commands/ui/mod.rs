@@ -78,7 +78,7 @@ pub(crate) async fn run(args: &UiArgs, output: Output) -> Outcome<Exit> {
         port,
         first_query: namespace.map(|it| format!("?namespace={}", encoded(it))).unwrap_or_default(),
         guard: Guard::local(),
-        users: Users::new(&[])?,
+        users: Users::new(&[]),
         access: Mutex::new(Access::new()),
         nodes: Nodes::find(endpoints).await?,
         output,

@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
     let _leads = rustix::process::setsid();
     let places = Places { state_dir: args.state_dir.clone(), ..Places::under(&args.state_dir) };
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
-    let users = Arc::new(Users::new(&args.allow_user)?);
+    let users = Arc::new(Users::new(&args.allow_user));
     let network = Network::admitting(move |caller| Box::pin(admit(Arc::clone(&users), caller)));
     let network = network.map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
     let (path, _dir) = control::socket(&places).map_err(unable)?;
@@ -94,7 +94,10 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
 async fn admit(users: Arc<Users>, caller: TcpStream) -> Option<TcpStream> {
     match users.foreign(&caller) {
         Ok(None) => return Some(caller),
-        Ok(Some(user)) => refuse(user, caller).await,
+        Ok(Some(user)) => match users.admits_after_lookup(user).await {
+            true => return Some(caller),
+            false => refuse(user, caller).await,
+        },
         // The caller has reset its connection.
         Err(error) if error.kind() == io::ErrorKind::NotConnected => {}
         Err(error) => eprintln!("network: cannot look up a caller's user: {error}"),

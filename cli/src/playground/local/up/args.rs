@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_node::Users;
+use holdfast_node::config::Invalid;
 
 use crate::cluster::endpoints;
 use crate::cluster::local::{
@@ -142,7 +143,11 @@ pub(super) fn users_to_allow(
     args: &UpArgs,
 ) -> Outcome<Vec<String>> {
     let mut named = endpoints::split(&args.allow_user);
-    Users::new(&named)?;
+    // A node would only log the name, where the person who mistyped it does not look.
+    if let Some(name) = Users::new(&named).unknown().first() {
+        let rule = "it must be the name of a user of this machine, a user id, or all";
+        return Err(Invalid { field: "allow-user", value: format!("{name:?}"), rule }.into());
+    }
     named.sort();
     let is_stopped = |node: &LocalNode| node.state() == ProcessState::Stopped;
     if cluster.nodes.iter().all(is_stopped) && !cluster.network_runs() {

@@ -23,7 +23,7 @@ use crate::raft::roster::Roster;
 use crate::request::budget::Budget;
 use crate::runtime::{self, Instant, locked};
 use crate::security::tokens;
-use crate::security::users::ForeignUser;
+use crate::security::users::Unadmitted;
 
 /// Maximum number of watches on one connection.
 pub(crate) const WATCHES_MAX: usize = 1024;
@@ -35,7 +35,7 @@ pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
     /// Set if the node checked its callers' users when it accepted the connection, and does not serve this one.
-    pub(crate) foreign_user: Option<ForeignUser>,
+    pub(crate) foreign_user: Option<Unadmitted>,
     pub(super) calls: calls::Calls,
     pub(crate) heads: heads::Heads,
     /// One permit for each watch that may still be opened.
@@ -148,7 +148,7 @@ impl Links {
         &self,
         remote: SocketAddr,
         proof: Proof,
-        foreign_user: Option<ForeignUser>,
+        foreign_user: Option<Unadmitted>,
     ) -> Arc<Link> {
         let (calls, heads) = (calls::Calls::new(&self.budget), heads::Heads::new(&self.budget));
         let ((until, passes, is_cut, task), since) = (Default::default(), runtime::now());
