@@ -87,7 +87,7 @@ pub(crate) struct ServeArgs {
     /// Number of log entries kept after a snapshot, so that lagging nodes can catch up
     #[arg(long, env = "HOLDFAST_LOG_KEEP_ENTRIES", value_name = "N")]
     pub(crate) log_keep_entries: Option<u64>,
-    /// Maximum size of the state, in bytes or as "8MiB"; growth beyond it is refused [default: 2147483648, less under a memory limit]
+    /// Maximum size of the state, in bytes or as "8MiB"; growth beyond it is refused [default: 2147483648, or less to fit the memory]
     #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "SIZE", value_parser = crate::words::parse_size)]
     pub(crate) quota_bytes: Option<u64>,
     /// Minimum free disk space, in bytes or as "1GiB"; below this, writes that add data are refused [default: 268435456]

@@ -68,7 +68,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     .bound("1 or more"),
     Setting::new("log_keep_entries", |config| Some(config.log_keep_entries.to_string())),
     Setting::new("quota_bytes", |config| Some(config.quota_bytes.to_string()))
-        .bound("1048576 or more"),
+        .bound("1048576 or more; if it is set, the memory does not limit the state"),
     Setting::new("disk_floor_bytes", |config| Some(config.disk_floor_bytes.to_string()))
         .bound("67108864 or more, or 0 for none"),
     Setting::new("log_format", |config| Some(quoted(config.log_format.name())))

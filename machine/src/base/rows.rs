@@ -18,7 +18,10 @@ use crate::base::map::Rows;
 use crate::base::plant;
 use crate::base::refusal::Refusal;
 use crate::base::table::{Touched, Txn, View};
-use crate::base::usage::Usages;
+use crate::base::usage::{Amount, Usages};
+
+/// The prefixes of the tables of idempotency keys, which are in `connectors/keyed/keys.rs`.
+const KEY_TABLES: [u8; 3] = [0x14, 0x15, 0x16];
 
 /// The replicated state. A clone is a cheap snapshot that shares all rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +145,13 @@ impl State {
         self.size.rows + self.size.bodies
     }
 
+    /// The part of [`State::len`] and [`State::bytes`] that counts towards the quota. Idempotency keys do not: they have
+    /// their own limit, and the key of a delete would take the space that the delete frees.
+    pub fn towards_quota(&self) -> Amount {
+        let key_rows: usize = KEY_TABLES.iter().map(|table| self.rows.len_of(*table)).sum();
+        Amount { count: (self.len() - key_rows) as u64, bytes: self.bytes() - self.size.keys }
+    }
+
     /// The total size of the contents of stored objects, which are kept on disk and not in the rows.
     pub fn body_bytes(&self) -> u64 {
         self.size.bodies
@@ -176,8 +186,9 @@ impl State {
         made: &mut Made,
         run: impl FnOnce(&mut Txn<'_>) -> Result<T, Stop>,
     ) -> Result<Result<T, Refusal>, Fault> {
-        let Header { clock_ms, revision, .. } = self.header;
+        let Header { clock_ms, revision, level, .. } = self.header;
         let mut txn = Txn::new(&mut self.rows, clock_ms, wall_ms, revision + 1);
+        txn.level = level;
         let done = match run(&mut txn) {
             Ok(done) => done,
             Err(Stop::Refused(refusal)) => {
@@ -249,6 +260,8 @@ impl State {
 struct Size {
     /// The size of the rows' keys and values.
     rows: u64,
+    /// The part of `rows` that is idempotency keys.
+    keys: u64,
     /// The size of the bodies that the rows refer to.
     bodies: u64,
     /// The part of `bodies` that is in large chunks.
@@ -259,13 +272,16 @@ impl Size {
     fn of(key: &[u8], value: &[u8]) -> Result<Size, Fault> {
         let bodies = chunks::body_bytes(key, value)?;
         let large_bodies = if bodies > SMALL_CHUNK_BYTES_MAX as u64 { bodies } else { 0 };
-        Ok(Size { rows: (key.len() + value.len()) as u64, bodies, large_bodies })
+        let rows = (key.len() + value.len()) as u64;
+        let is_key = key.first().is_some_and(|table| KEY_TABLES.contains(table));
+        Ok(Size { rows, keys: if is_key { rows } else { 0 }, bodies, large_bodies })
     }
 }
 
 impl std::ops::AddAssign for Size {
     fn add_assign(&mut self, other: Size) {
         self.rows += other.rows;
+        self.keys += other.keys;
         self.bodies += other.bodies;
         self.large_bodies += other.large_bodies;
     }
@@ -274,6 +290,7 @@ impl std::ops::AddAssign for Size {
 impl std::ops::SubAssign for Size {
     fn sub_assign(&mut self, other: Size) {
         self.rows -= other.rows;
+        self.keys -= other.keys;
         self.bodies -= other.bodies;
         self.large_bodies -= other.large_bodies;
     }

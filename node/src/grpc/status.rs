@@ -390,7 +390,7 @@ fn overloaded(message: impl Into<String>) -> Failure {
 /// Creates the error for a write that exceeds the quota or the free disk space. Its fields give the byte counts.
 fn full(no_room: &NoRoom, message: String) -> Failure {
     let (reason, numbers) = match *no_room {
-        NoRoom::Quota { actual, asked, allowed } => {
+        NoRoom::Quota { actual, asked, allowed } | NoRoom::Memory { actual, asked, allowed } => {
             (Reason::QuotaFull, [("actual", actual), ("asked", asked), ("allowed", allowed)])
         }
         NoRoom::Disk { node, actual, allowed }

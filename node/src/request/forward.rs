@@ -280,7 +280,9 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
         NotProposed::NotLeader => Reason::NotLeader,
         NotProposed::Overloaded => Reason::Overloaded,
         NotProposed::Stopping => Reason::Stopping,
-        NotProposed::NoRoom(NoRoom::Quota { actual, asked, allowed }) => {
+        NotProposed::NoRoom(
+            NoRoom::Quota { actual, asked, allowed } | NoRoom::Memory { actual, asked, allowed },
+        ) => {
             (not.actual_bytes, not.asked_bytes, not.allowed_bytes) = (actual, asked, allowed);
             Reason::QuotaFull
         }

@@ -26,7 +26,7 @@ use super::attempts::{Attempts, OnlyAttempt};
 use super::budget::Budget;
 use super::contention::Contention;
 use super::leadership::{Epoch, Lead, Leader};
-use super::quota::{Admitted, Demand, NoRoom, Quota};
+use super::quota::{Admitted, Demand, NoRoom, Quota, Used};
 use super::read::Reads;
 use crate::raft::Raft;
 use crate::raft::storage::applied::Applied;
@@ -270,7 +270,7 @@ impl Worker {
                 let demand = Demand::of(&pending.request, &state);
                 let reserved =
                     |purpose, namespace: &str| self.applied.state().reserved(purpose, namespace);
-                match self.quota.admit(demand, || self.applied.state().bytes(), reserved) {
+                match self.quota.admit(demand, || Used::of(&self.applied.state()), reserved) {
                     Ok(admitted) => open.admitted.push(admitted),
                     Err(refused) => {
                         let failed =

@@ -165,6 +165,24 @@ fn disks_that_are_slow_or_small() {
 }
 
 #[test]
+fn only_a_machine_with_much_less_memory_is_reported() {
+    let with = |[most, least]: [u64; 2], state_mib: u64| {
+        move |scene: &mut Scene| {
+            for (node, mib) in [(1, most), (2, most), (3, least)] {
+                let report = scene.report(node);
+                report.settings.insert("rows-memory-bytes".into(), (mib << 20).to_string());
+                report.state_bytes = state_mib << 20;
+            }
+        }
+    };
+    finds(with([1600, 1200], 300), 0, &[]);
+    finds(with([1601, 1200], 200), 0, &["note memory: n3 "]);
+    finds(with([1601, 1200], 201), 1, &["warning memory: n3 "]);
+    // Both machines hold a full quota.
+    finds(with([40_000, 20_000], 300), 0, &[]);
+}
+
+#[test]
 fn releases_are_listed_oldest_first() {
     let upgraded = |scene: &mut Scene| {
         scene.report(2).version = "0.10.0".to_owned();

@@ -23,6 +23,10 @@ const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
 /// Maximum mean time of a disk sync. With a higher mean, the slowest syncs reach the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
+/// The setting that a node reports if its machine's memory limits its rows. It differs a little between equal machines.
+const ROWS_MEMORY: &str = "rows-memory-bytes";
+/// The memory that the smallest values take for each of their bytes, rounded up.
+const MEMORY_PER_ROW_BYTE: u64 = 6;
 /// Maximum age of the last backup. Allows for a daily backup that takes two hours.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
 
@@ -38,6 +42,7 @@ pub fn findings(cluster: &Cluster, last_backup: Backup, network: Security) -> Ve
     found.extend(versions(cluster));
     found.extend(settings(cluster));
     found.extend(reports(cluster).filter_map(|report| disk(cluster, report)));
+    found.extend(reports(cluster).filter_map(|report| memory(cluster, report)));
     found.extend(backup(last_backup));
     found.extend(security(network));
     found.extend(unchecked(cluster));
@@ -167,6 +172,7 @@ fn settings(cluster: &Cluster) -> Vec<Finding> {
             values.entry(name).or_default().push((value, node_name(report.node_id)));
         }
     }
+    values.remove(ROWS_MEMORY);
     let unsynced = values.remove("unsafe-no-sync").unwrap_or_default().into_iter();
     let unsynced = unsynced.filter(|(value, _)| *value == "true").map(|(_, node)| {
         let what = format!("{node} runs with --unsafe-no-sync: a power cut loses its writes");
@@ -211,6 +217,27 @@ fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     );
     let is_near = free < needed_for(report.state_bytes.saturating_add(report.state_bytes / 4));
     Some(finding(if is_near { Warning } else { Note }, "disk", what, remedies::SMALL_DISK))
+}
+
+/// Reports a machine with much less memory than another, whose limit applies when it leads. It is a warning once the
+/// rows may have outgrown the smaller machine.
+fn memory(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
+    let limit = |it: &NodeReport| it.settings.get(ROWS_MEMORY)?.parse::<u64>().ok();
+    let own = limit(report)?;
+    let (most, other) = reports(cluster).filter_map(|it| Some((limit(it)?, it.node_id))).max()?;
+    let may_exceed = |row_bytes: u64| row_bytes.saturating_mul(MEMORY_PER_ROW_BYTE) > own;
+    if own >= most - most / 4 || !may_exceed(report.quota_bytes) {
+        return None;
+    }
+    let what = format!(
+        "{} has memory for {} of rows, but {} admits {} when it leads",
+        node_name(report.node_id),
+        size(own),
+        node_name(other),
+        size(most)
+    );
+    let is_near = may_exceed(report.state_bytes.saturating_sub(report.body_bytes));
+    Some(finding(if is_near { Warning } else { Note }, "memory", what, remedies::SMALL_MEMORY))
 }
 
 fn backup(backup: Backup) -> Option<Finding> {

@@ -11,6 +11,8 @@ pub(super) const SETTINGS: &str = "give all nodes the same value, or the cluster
 pub(super) const SLOW_DISK: &str =
     "give the data directory a faster disk, or one that no other program keeps busy";
 pub(super) const SMALL_DISK: &str = "free or add disk space, or lower --quota-bytes on all nodes";
+pub(super) const SMALL_MEMORY: &str =
+    "give all machines the same memory, or set a --quota-bytes that fits the smallest on all nodes";
 pub(super) const SPARE: &str = "join nodes until there are three: see holdfast help members invite, \
      or holdfast local join for a local cluster";
 pub(super) const TOO_FAR: &str =

@@ -6,6 +6,9 @@
 //! state are still accepted (see [`State::growth`](holdfast_machine::State::growth)). `reserve` rations the space below
 //! the floor. Locks and the values that coordination needs may still grow, within the limits of `failover_reserve`.
 //!
+//! Unless the operator has set the quota, the memory of the rows has a limit too, at which the quota counts as full.
+//! That memory is an estimate, so the requests in flight are left out of it.
+//!
 //! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. A large value gets
 //! its own file. The inode floor is the number of the smallest such files that would fill the byte floor.
 //!
@@ -16,6 +19,7 @@
 mod demand;
 mod failover_reserve;
 mod reserve;
+mod used;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +33,7 @@ use crate::store::StateStore;
 pub(crate) use demand::Demand;
 use failover_reserve::{Ration, Rations, Spent};
 use reserve::Reserve;
+pub(crate) use used::Used;
 
 /// Disks are checked again once the admitted growth exceeds `min(free - floor, floor) / LOOK_SHARE`. The check is
 /// needed because another process may have filled the disks.
@@ -46,6 +51,12 @@ pub(crate) enum NoRoom {
         grouped(.actual), grouped(.asked), grouped(.allowed)
     )]
     Quota { actual: u64, asked: u64, allowed: u64 },
+    #[error(
+        "the rows take about {} bytes of memory; the limit is {}, a third of the leader's memory. Delete \
+         something, add memory, or replace this limit with --quota-bytes on all nodes",
+        grouped(.actual), grouped(.allowed)
+    )]
+    Memory { actual: u64, asked: u64, allowed: u64 },
     #[error(
         "n{node} has {} bytes of free disk space, and its floor is {}; free some space, or lower \
          --disk-floor-bytes",
@@ -129,6 +140,7 @@ impl Space {
 /// Decides whether the quota and the free disk space allow a request; see the module docs.
 pub(crate) struct Quota {
     quota_bytes: u64,
+    rows_memory_bytes: Option<u64>,
     floor_bytes: u64,
     floor_inodes: u64,
     sums: Arc<Sums>,
@@ -181,6 +193,7 @@ impl Quota {
         let files = floor_bytes / StateStore::FILE_BYTES_MIN;
         Quota {
             quota_bytes,
+            rows_memory_bytes: None,
             floor_bytes,
             floor_inodes: if floor_bytes == 0 { 0 } else { files + INODES_BESIDE },
             sums: Arc::default(),
@@ -193,15 +206,20 @@ impl Quota {
         }
     }
 
-    /// Admits a request, or returns why it is refused. `state_bytes` and `reserved` read the latest applied state.
+    /// Also limits the memory of the rows.
+    pub(crate) fn within_memory(self, rows_memory_bytes: Option<u64>) -> Quota {
+        Quota { rows_memory_bytes, ..self }
+    }
+
+    /// Admits a request, or returns why it is refused. `used` and `reserved` read the latest applied state.
     pub(crate) fn admit(
         &self,
         demand: Demand<'_>,
-        state_bytes: impl FnOnce() -> u64,
+        used: impl FnOnce() -> Used,
         reserved: impl FnOnce(Purpose, &str) -> Reserved,
     ) -> Result<Admitted, Refused> {
         let (Demand { growth, purpose, .. }, sums) = (demand, Arc::clone(&self.sums));
-        let ration = match (self.refusal(growth, state_bytes), purpose) {
+        let ration = match (self.refusal(growth, used), purpose) {
             (None, _) => None,
             (Some(no_room), None) => return Err(self.refuse(no_room, None)),
             (Some(no_room), Some(purpose)) => {
@@ -219,7 +237,7 @@ impl Quota {
     }
 
     /// Why the state may not grow by this many bytes, if it may not.
-    fn refusal(&self, growth: u64, state_bytes: impl FnOnce() -> u64) -> Option<NoRoom> {
+    fn refusal(&self, growth: u64, used: impl FnOnce() -> Used) -> Option<NoRoom> {
         if growth == 0 {
             return None;
         }
@@ -229,18 +247,18 @@ impl Quota {
         // Read `in_flight` before the state's size: a request applied in between is then counted twice, not missed.
         // Only one task admits requests, so no request is added between the two reads.
         let in_flight = self.sums.in_flight.load(Ordering::Acquire);
-        let actual = state_bytes().saturating_add(in_flight);
-        let allowed = self.quota_bytes;
-        (actual.saturating_add(growth) > allowed).then_some(NoRoom::Quota {
-            actual,
-            asked: growth,
-            allowed,
-        })
+        let (used, asked) = (used(), growth);
+        let (actual, allowed) = (used.bytes.saturating_add(in_flight), self.quota_bytes);
+        if actual.saturating_add(asked) > allowed {
+            return Some(NoRoom::Quota { actual, asked, allowed });
+        }
+        let (actual, allowed) = (used.memory_bytes, self.rows_memory_bytes?);
+        (actual >= allowed).then_some(NoRoom::Memory { actual, asked, allowed })
     }
 
     fn refuse(&self, no_room: NoRoom, spent: Option<Spent>) -> Refused {
         let counter = match no_room {
-            NoRoom::Quota { .. } => &self.refused_quota,
+            NoRoom::Quota { .. } | NoRoom::Memory { .. } => &self.refused_quota,
             NoRoom::Disk { .. } | NoRoom::Inodes { .. } | NoRoom::Backlog { .. } => {
                 &self.refused_disk
             }
@@ -314,6 +332,30 @@ impl Quota {
 
     pub(crate) fn quota_bytes(&self) -> u64 {
         self.quota_bytes
+    }
+
+    /// The limit that the state is nearest to: what it uses of that limit, the limit, and an alarm's words for both.
+    pub(crate) fn nearest(&self, used: Used) -> (u64, u64, String) {
+        let permille = |used: u64, limit: u64| u128::from(used) * 1000 / u128::from(limit.max(1));
+        let words = |used, limit| {
+            format!(
+                "{} of {} bytes ({} %)",
+                grouped(used),
+                grouped(limit),
+                permille(used, limit) / 10
+            )
+        };
+        let (Used { bytes, memory_bytes }, quota) = (used, self.quota_bytes);
+        match self.rows_memory_bytes {
+            Some(limit) if permille(memory_bytes, limit) > permille(bytes, quota) => {
+                let text = format!(
+                    "the rows use about {} of memory, which limits them unless --quota-bytes is set",
+                    words(memory_bytes, limit)
+                );
+                (memory_bytes, limit, text)
+            }
+            Some(_) | None => (bytes, quota, format!("the state uses {}", words(bytes, quota))),
+        }
     }
 
     /// Number of requests refused since startup, as a pair: refused for the quota, and refused for low disk space.
@@ -409,7 +451,8 @@ mod tests {
 
         fn admit_growth(&self, growth: u64, state_bytes: fn() -> u64) -> Result<Admitted, NoRoom> {
             let demand = Demand { growth, bytes: 0, stores: false, purpose: None };
-            self.admit(demand, state_bytes, |_, _| Reserved::default()).map_err(|it| it.no_room)
+            let used = || Used { bytes: state_bytes(), memory_bytes: 0 };
+            self.admit(demand, used, |_, _| Reserved::default()).map_err(|it| it.no_room)
         }
     }
 
@@ -424,7 +467,11 @@ mod tests {
             let other = |node| Space { node, free_bytes, is_low: free_bytes < floor, ..own };
             quota.note_voters(Some((&[own, other(2), other(3)], 3)), 0);
             let admit = |demand, own| {
-                quota.admit(demand, || state_bytes, |_, _| Reserved { own, all: own })
+                quota.admit(
+                    demand,
+                    || Used { bytes: state_bytes, memory_bytes: 0 },
+                    |_, _| Reserved { own, all: own },
+                )
             };
             assert!(admit(lock, 0).is_ok());
             assert_eq!(quota.refused(), (0, 0));
@@ -453,6 +500,27 @@ mod tests {
         drop(first);
         assert!(quota.admit_growth(400, || 600).is_ok());
         assert_eq!(quota.refused(), (2, 0));
+    }
+
+    // guarantee: bounded-resources
+    #[test]
+    fn at_the_limit_of_memory_only_growth_without_a_reserve_is_refused() {
+        let quota = Quota::new(1000, 0).within_memory(Some(500));
+        let admit = |growth, purpose, memory_bytes| {
+            let demand = Demand { growth, bytes: 0, stores: true, purpose };
+            let used = || Used { bytes: 100, memory_bytes };
+            quota.admit(demand, used, |_, _| Reserved::default()).map(drop).map_err(|it| it.no_room)
+        };
+        assert_eq!(admit(1, None, 499), Ok(()));
+        assert_eq!(
+            admit(1, None, 500),
+            Err(NoRoom::Memory { actual: 500, asked: 1, allowed: 500 })
+        );
+        assert_eq!(admit(0, None, 5000), Ok(()));
+        assert_eq!(admit(1, Some((Purpose::Locks, "a")), 5000), Ok(()));
+        assert_eq!(quota.refused(), (1, 0));
+        let nearest = |bytes| quota.nearest(Used { bytes, memory_bytes: 400 });
+        assert!(matches!((nearest(799), nearest(800)), ((400, 500, _), (800, 1000, _))));
     }
 
     // guarantee: bounded-resources
@@ -507,7 +575,7 @@ mod tests {
         let floor = 64 << 20;
         let quota = Quota::new(u64::MAX, floor);
         let overwrite = Demand { growth: 0, bytes: 1, stores: true, purpose: None };
-        let admit = || quota.admit(overwrite, || 0, |_, _| Reserved::default());
+        let admit = || quota.admit(overwrite, Used::default, |_, _| Reserved::default());
         for (own_free, is_admitted) in [(floor, true), (floor - 1, false)] {
             let own = quota.note_bytes(own_free);
             let full = Space { node: 3, free_bytes: 0, is_low: true, ..own };

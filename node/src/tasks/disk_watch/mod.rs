@@ -15,7 +15,7 @@ use super::members;
 use crate::monitoring::alarm::DISK_UNREAD;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
-use crate::request::quota::{NoRoom, QuotaLevel, Space};
+use crate::request::quota::{NoRoom, QuotaLevel, Space, Used};
 use crate::runtime;
 use crate::store::{StateStore, reclaim, space};
 
@@ -158,7 +158,10 @@ async fn look_at_disks(node: &Arc<Node>) {
                 let (free, floor) = (grouped(actual), grouped(allowed));
                 format!("{free} inodes are free on the disk; the floor is {floor}")
             }
-            NoRoom::Disk { .. } | NoRoom::Backlog { .. } | NoRoom::Quota { .. } => {
+            NoRoom::Disk { .. }
+            | NoRoom::Backlog { .. }
+            | NoRoom::Quota { .. }
+            | NoRoom::Memory { .. } => {
                 let (free, floor) = (grouped(own.free_bytes), grouped(own.floor_bytes));
                 format!("{free} bytes are free on the disk; the floor is {floor}")
             }
@@ -221,11 +224,8 @@ fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, 
     let (refused_now, _) = node.quota.refused();
     let level = match node.lead.borrow().leader {
         Leader::Me(_) => {
-            let (used, quota) = (node.applied.state().bytes(), node.quota.quota_bytes());
-            let level = before.next(used, quota, refused_now > refused);
-            let percent = u128::from(used) * 100 / u128::from(quota.max(1));
-            let (used, quota) = (grouped(used), grouped(quota));
-            let text = format!("the state uses {used} of {quota} bytes ({percent} %)");
+            let (used, limit, text) = node.quota.nearest(Used::of(&node.applied.state()));
+            let level = before.next(used, limit, refused_now > refused);
             if level.is_full {
                 node.alarms.raise(
                     AlarmKind::QuotaFull,
