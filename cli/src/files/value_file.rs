@@ -42,24 +42,42 @@ struct Line<'a> {
 pub(crate) fn is_one(file: impl BufRead) -> bool {
     #[derive(Deserialize)]
     struct Begin {
-        object: Option<IgnoredAny>,
+        schema: Option<IgnoredAny>,
         kind: Option<IgnoredAny>,
     }
     let Ok(Some(first)) = Lines::new(file).next() else { return false };
+    let has = |word| first.text.contains(word);
     match serde_json::from_str::<Begin>(&first.text) {
-        Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
+        _ if wrong_shape(&first.text).is_some() => true,
+        Ok(begin) => begin.schema.is_none() && begin.kind.is_none(),
         // The line is not valid JSON, but this may be a value file with a typo. Look for that format's field names.
-        Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
+        Err(_) => has("object") && has("key") && !has("\"kind\""),
     }
 }
 
 /// Returns the next value, or `None` at the end of the file.
 pub(crate) fn next(lines: &mut Lines<impl BufRead>) -> Result<Option<Value>, Bad> {
     let Some(line) = lines.next()? else { return Ok(None) };
+    if let Some(what) = wrong_shape(&line.text) {
+        return Err(lines.bad(what));
+    }
     let Line { object, key, json } =
         serde_json::from_str(&line.text).map_err(|error| line.bad(&error))?;
     let Ok(object) = object.parse();
     Ok(Some(Value { line: line.number, object, key, json: json.get().to_owned() }))
+}
+
+/// Names what people write in place of one JSON object on each line.
+fn wrong_shape(line: &str) -> Option<&'static str> {
+    if ["#", "//", "/*"].iter().any(|mark| line.starts_with(mark)) {
+        Some("it is a comment, and JSON has no comments")
+    } else if line.starts_with('[') {
+        Some("it begins a JSON array; write one object on each line, as jq -c '.[]' does")
+    } else if line == "{" {
+        Some("its object spans several lines; write one object on each line, as jq -c . does")
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -95,6 +113,23 @@ mod tests {
         assert!(is_one(without_a_comma.as_bytes()));
         for other in ["", "x", "{\"schema\":\"holdfast.export/v1\"}", "{\"kind\":\"object\"}"] {
             assert!(!is_one(other.as_bytes()), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_in_the_first_line_does_not_pass_for_a_damaged_export() {
+        for (text, cause) in [
+            ("# values\n", "comment"),
+            ("// values\n", "comment"),
+            ("[{\"object\": \"demo\", \"key\": \"a\", \"json\": 1}]\n", "JSON array"),
+            ("[\n", "JSON array"),
+            ("{\n  \"object\": \"demo\",\n", "several lines"),
+            ("{\"name\": \"demo\", \"key\": \"a\", \"json\": 1}\n", "unknown field `name`"),
+            ("{object: demo, key: a, json: 1}\n", "key must be a string"),
+        ] {
+            assert!(is_one(text.as_bytes()), "{text}");
+            let found = all(text).unwrap_err();
+            assert!(found.line == 1 && found.what.contains(cause), "{found:?}");
         }
     }
 

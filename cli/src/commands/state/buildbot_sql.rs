@@ -58,8 +58,7 @@ pub(super) async fn export(
         output.note(&format!("from namespace {}", source.namespace()));
     }
     let (counts, revision) =
-        transfer::write(source, None, &file, Audience::Program, output, |error| no_room(&error))
-            .await?;
+        transfer::write(source, None, &file, Audience::Program, |error| no_room(&error)).await?;
     file.rewind().map_err(|error| no_room(&error))?;
     let overwrite: &[&str] = if overwrite { &["--overwrite"] } else { &[] };
     let mut python = Python::new(&[&["write", url], overwrite].concat());

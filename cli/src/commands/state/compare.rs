@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use super::limits::Line;
 use super::old_ids;
 use super::source::{Source, is_being_removed};
-use super::transfer::{self, damaged};
+use super::transfer::{self, damaged, mistyped};
 use crate::cluster::Connection;
 use crate::files::export_file::{Head, Reader};
 use crate::files::lines::{Bad, Lines};
@@ -108,12 +108,11 @@ pub(super) async fn import(
 ) -> Outcome<Exit> {
     let (name, file, is_by_hand) = transfer::open(from)?;
     let (mut plan, file) = (Plan::default(), BufReader::new(file));
-    let read = if is_by_hand {
-        plan.read_values(file, &name)
+    if is_by_hand {
+        plan.read_values(file, &name).map_err(|bad| mistyped(&name, &bad))?;
     } else {
-        plan.read_export(file, &name, mode)
-    };
-    read.map_err(|bad| damaged(&name, &bad))?;
+        plan.read_export(file, &name, mode).map_err(|bad| damaged(&name, &bad))?;
+    }
     plan.refusal.take().map_or(Ok(()), Err)?;
     let namespace = connection.client.namespace();
     let is_guess = mode.overwrite && !mode.has_namespace;

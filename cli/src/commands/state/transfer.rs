@@ -14,7 +14,7 @@ use holdfast_proto::secrets::sha256;
 use serde_json::{Value, json};
 
 use super::limits::Line;
-use super::source::{Source, is_being_removed};
+use super::source::Source;
 use crate::cluster::Connection;
 use crate::files::export_file::{Counts, Head, Number, Reader, Writer};
 use crate::files::input::Replay;
@@ -46,29 +46,22 @@ pub(super) async fn export(
     let draft = destination.begin()?;
     let failed = |error| destination.failed(&error);
     let (counts, revision) =
-        write(source, only, draft.file(), destination.audience(), output, failed).await?;
+        write(source, only, draft.file(), destination.audience(), failed).await?;
     draft.finish()?;
     output.note(&format!("exported {counts} at revision {revision}"));
     Ok(Exit::Done)
 }
 
 /// Writes all rows, or `only` those of one object. Returns their number and the revision at which they were read.
+///
+/// Refuses a namespace that has no rows or is being removed, because its export would replace a good one.
 pub(super) async fn write(
     source: &Source,
     only: Option<i64>,
     file: &File,
     audience: Audience,
-    output: Output,
     failed: impl Fn(io::Error) -> Failure + Copy,
 ) -> Outcome<(Counts, u64)> {
-    if let Source::Cluster(connection) = source
-        && is_being_removed(connection).await?
-    {
-        let namespace = source.namespace();
-        output.note(&format!(
-            "warning: namespace {namespace} is being removed, so this export has only a part of it"
-        ));
-    }
     let spool = file.try_clone().and_then(Spool::new).map_err(failed)?;
     let written = download(source, only, &spool, audience, failed).await;
     spool.finish().map_err(failed)?;
@@ -87,16 +80,45 @@ async fn download(
         Row::Object { id, .. } | Row::Value { object: id, .. } => only.is_none_or(|it| it == *id),
     };
     let (head, mut rows) = source.rows().await?;
+    let mut next = rows.next().await?;
+    // Only now, because a removal can begin just before the rows are read.
+    check_whole(source, next.as_ref().is_some_and(|first| !first.is_empty())).await?;
     let out = BufWriter::with_capacity(64 << 10, spool);
     let mut writer = Writer::begin(out, audience, &head).map_err(failed)?;
-    while let Some(part) = rows.next().await? {
+    while let Some(part) = next {
         for row in part.into_iter().filter(is_wanted) {
             writer.row(row).map_err(failed)?;
         }
         spool.pace().await;
+        next = rows.next().await?;
     }
     let (_, counts) = writer.end().map_err(failed)?;
     Ok((counts, head.revision.0))
+}
+
+async fn check_whole(source: &Source, has_rows: bool) -> Outcome<()> {
+    let namespace = source.namespace();
+    let (is_partial, help) = match source {
+        Source::Cluster(connection) => {
+            let found = connection.call(connection.client.cluster().namespace(namespace)).await?;
+            // If the rows have gone since they were read, a removal has just ended.
+            let is_partial = found.map_or(has_rows, |it| it.is_being_removed);
+            (is_partial, "nothing was exported; holdfast namespace list shows what the cluster has")
+        }
+        Source::Backup(contents) => (
+            contents.is_being_removed(),
+            "nothing was exported; choose another namespace, or an older backup",
+        ),
+    };
+    if is_partial {
+        let what = format!("namespace {namespace} is being removed, so rows are missing");
+        Err(Failure::new(Code::Refused, what).help(help).field("reason", Reason::BeingRemoved))
+    } else if has_rows {
+        Ok(())
+    } else {
+        let what = format!("namespace {namespace} has no state objects, masters or change sources");
+        Err(Failure::new(Code::Absent, what).help(help))
+    }
 }
 
 /// Opens a file to import. Returns its name in messages, the file, and whether it has handwritten values.
@@ -131,7 +153,7 @@ async fn import_values(
     name: &str,
     output: Output,
 ) -> Outcome<Exit> {
-    let bad = |bad: Bad| damaged(name, &bad).help("nothing was imported; correct that line");
+    let bad = |bad: Bad| mistyped(name, &bad);
     let mut check = Lines::new(BufReader::new(&mut file));
     // The first line of each key, and a hash of its value, because the values may not fit into memory.
     let mut first = HashMap::new();
@@ -217,6 +239,11 @@ pub(super) fn import_json(rows: u64, written: u64, from: Value) -> Value {
 /// The fault of a line that gives the key of an `earlier` line another value.
 pub(super) fn repeated_key(line: u64, earlier: u64) -> Bad {
     Bad { line, what: format!("line {earlier} has another value for this key") }
+}
+
+/// The error for a line of a handwritten file.
+pub(super) fn mistyped(name: &str, bad: &Bad) -> Failure {
+    damaged(name, bad).help("nothing was imported; correct that line")
 }
 
 pub(super) fn damaged(name: &str, bad: &Bad) -> Failure {

@@ -141,7 +141,8 @@ async fn commands_notice_a_removal_that_is_under_way() -> anyhow::Result<()> {
     run(&format!("backup {dir}/backup {local}"))?.ok()?;
     for from in [local, format!("--from-backup {dir}/backup")] {
         let ended = run(&format!("state export {dir}/part {from}"))?;
-        ensure!(ended.code == Some(0) && ended.stderr.contains("only a part"), "{ended:?}");
+        ensure!(ended.code == Some(5) && ended.stderr.contains("is being removed"), "{ended:?}");
+        ensure!(!cluster.dir().join("part").exists());
     }
     cluster.heal();
     until_removed(&client).await?;

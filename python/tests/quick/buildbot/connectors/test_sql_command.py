@@ -148,6 +148,7 @@ def test_what_cannot_be_run_or_read_is_told_apart(
     bare.write_text(f'#!/bin/sh\nexec {sys.executable} -S -E "$@"\n')
     os.chmod(bare, 0o755)
     command.environment["HOLDFAST_PYTHON"] = str(bare)
+    command.ok("set", "HgPoller/poller", "nan", "2")
     exit_code, error = command.refused("export", "--to-buildbot-sql", full.url)
     assert (exit_code, error["code"]) == (2, "no-python")
     assert "No module named" in error["cause"]
