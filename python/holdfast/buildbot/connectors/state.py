@@ -127,8 +127,8 @@ class StateConnector:
     def setState(self, objectid: int, name: str, value: Any) -> Deferred[Any]:  # noqa: N802
         """Overwrites the value of a key, and returns the current value.
 
-        The result differs from ``value`` only if another master wrote concurrently. ``value`` is
-        encoded before the method returns.
+        The result differs from ``value`` only if another master wrote concurrently, and is None if
+        the value was deleted or expired meanwhile. ``value`` is encoded before the method returns.
 
         Raises:
             TypeError: ``value`` cannot be encoded as JSON; nothing changes.
@@ -177,7 +177,7 @@ class StateConnector:
         remote = self._thd_remote_id(found)
         set_ = self._set_request(remote.object_id, name, text, self.fence(found))
         response = self._calls.start_write(calls.SET_STATE, set_, remote.cluster).result()
-        return value if response.written else decoded(response.value, objectid, name)
+        return _after_set(response, objectid, name, value)
 
     async def _get(self, objectid: int, key: str, default: Any) -> Any:
         found = await self._objects.get(objectid)
@@ -192,7 +192,7 @@ class StateConnector:
             await self.stock.setState(objectid, key, value)
             return value
         response = await self._write(found, key, text)
-        return value if response.written else decoded(response.value, objectid, key)
+        return _after_set(response, objectid, key, value)
 
     async def _create(self, objectid: int, key: str, create: Callable[[], Any]) -> Any:
         found = await self._objects.get(objectid)
@@ -313,6 +313,13 @@ class StateConnector:
     def _cut(self, name: str) -> str:
         """Shortens a key that is too long for Buildbot's table, as Buildbot does: with a hash."""
         return cast("str", self.stock.ensureLength(self.db.model.object_state.c.name, name))
+
+
+def _after_set(response: wire.SetStateResponse, objectid: int, key: str, mine: Any) -> Any:
+    """Returns the value that stands after a write; None if it lost, and the key has no value."""
+    if response.written:
+        return mine
+    return decoded(response.value, objectid, key) if response.found else None
 
 
 def encoded(value: Any) -> bytes:

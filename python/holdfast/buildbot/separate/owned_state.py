@@ -351,10 +351,16 @@ class OwnedState(StateConnector):
                 raise
             raise ClaimLost(source) from error
         self._begun.add((objectid, key))
-        return await self._copied(objectid, key, answer, value)
+        stands = await self._copied(objectid, key, answer, value)
+        return None if stands is ABSENT else stands
 
     async def _copied(self, objectid: int, key: str, answer: Answer, mine: Any) -> Any:
-        """Copies and returns the current value: ``mine``, unless the response has another."""
+        """Copies and returns the current value: ``mine``, unless the response has another.
+
+        Returns ABSENT if a write has lost, and the value was deleted or has expired.
+        """
+        if isinstance(answer, wire.SetStateResponse) and not (answer.written or answer.found):
+            return ABSENT
         is_other = (isinstance(answer, wire.SetStateResponse) and not answer.written) or (
             isinstance(answer, wire.CreateStateResponse) and not answer.created
         )

@@ -516,6 +516,21 @@ def test_writes_are_refused_once_their_claim_has_moved_on(master: Master, client
     assert stored(client, "o", "C") == {"k": b"1"}
 
 
+def test_a_write_that_loses_to_a_delete_or_an_expiry_gets_none(
+    master: Master, client: Client
+) -> None:
+    class Losing(StateConnector):
+        def _set_request(self, *arguments: Any) -> Any:
+            request = super()._set_request(*arguments)
+            request.if_revision = 1
+            return request
+
+    state = Losing(master.db.state, client)
+    objectid = wait(state.getObjectId, "a", "A")
+    assert wait(state.setState, objectid, "key", 1) is None
+    assert wait(master.db.pool.do, state.thdSetState, objectid, "key", 1) is None
+
+
 # guarantee: fork-and-signal-safety, three-outcomes
 def test_nothing_connects_before_a_value_is_asked_for(master: Master) -> None:
     client = Client("127.0.0.1:1", deadline=0.5)

@@ -110,6 +110,18 @@ def test_change_during_an_outage_yields_to_a_write_just_before_its_own(world, va
     assert (value.shared, value.copy) == ("theirs", "theirs")
 
 
+def test_change_during_an_outage_yields_to_a_delete_just_before_its_own_write(world, value):
+    set_offline(world, value, "mine")
+    world.database.hang()
+    world.wait(BRIEF_S)
+    state = world.client.state
+    state.delete(state.get_object_id("counter", "Step"), value.key)
+    world.database.mend()
+    world.settle()
+    assert world.log.count("copying it there") == 1
+    assert (value.get("absent"), value.shared) == ("absent", None)
+
+
 def test_equal_copy_is_not_written_back(world, value):
     set_offline(world, value, 1)
     world.wait(BRIEF_S)
