@@ -20,11 +20,14 @@ def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[st
     """The initial endpoints; see ``holdfast.Client``.
 
     Raises:
-        BadRequest: they come from ``HOLDFAST_ENDPOINTS``, which is empty.
+        BadRequest: they come from ``HOLDFAST_ENDPOINTS``, which is empty; or they would be the
+            default, while ``HOLDFAST_NAME`` selects another local cluster.
     """
     if endpoints is None:
         endpoints = os.environ.get("HOLDFAST_ENDPOINTS")
         if endpoints is None:
+            if default:
+                _refuse_local_name()
             endpoints = default
         elif not endpoints.replace(",", "").strip():
             message = "HOLDFAST_ENDPOINTS is empty; set it to HOST:PORT,…, or unset it"
@@ -32,6 +35,18 @@ def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[st
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
     return [hide_tokens(endpoint.strip()) for endpoint in endpoints if endpoint.strip()]
+
+
+def _refuse_local_name() -> None:
+    name = os.environ.get("HOLDFAST_NAME", "default")
+    if not name:
+        raise BadRequest(Reason.BAD_REQUEST, "HOLDFAST_NAME is empty; give it a value, or unset it")
+    if name != "default":
+        message = (
+            f"HOLDFAST_NAME is {name!r}, but a client cannot find a local cluster by its name; "
+            "set HOLDFAST_ENDPOINTS to the addresses that holdfast ps lists"
+        )
+        raise BadRequest(Reason.BAD_REQUEST, message)
 
 
 def chosen_namespace(given: str | None, credential: str | None = None) -> str:

@@ -7,12 +7,12 @@ option ``-u`` of a session-based script. GC3Pie's own tools do not import it; th
 
 ``store`` and ``errors`` define the store and its errors, and ``failures`` makes GC3Pie's programs
 report them. ``moving`` moves tasks from other stores. ``launcher`` is the command, and ``index``
-keeps its tools from dropping tasks.
+keeps its tools from dropping tasks. ``url_file`` reads and writes the URL of a session.
 """
 
 from __future__ import annotations
 
-from holdfast.gc3 import failures
+from holdfast.gc3 import failures, url_file
 from holdfast.gc3.errors import ForeignId, LoadError
 from holdfast.gc3.store import HoldfastStore, register
 from holdfast.persistence.errors import StoreUnavailable, UnusableKey
@@ -21,3 +21,4 @@ __all__ = ["ForeignId", "HoldfastStore", "LoadError", "StoreUnavailable", "Unusa
 
 register()
 failures.install()
+url_file.install()

@@ -19,6 +19,7 @@ from gc3libs.url import Url
 from holdfast import persistence
 from holdfast.gc3.errors import ForeignId
 from holdfast.gc3.store import HoldfastStore
+from holdfast.gc3.url_file import read as read_url
 from holdfast.persistence.copying import NewIds, copy, copy_store, replace_text
 from holdfast.persistence.errors import NothingCopied, StoreError, UnloadableObject
 
@@ -45,7 +46,7 @@ def move(place: str, url: str) -> str:
 
 def _move_session(session: Path, target: HoldfastStore) -> str:
     url_file, index_file = session / Session.STORE_URL_FILENAME, session / Session.INDEX_FILENAME
-    url, index = url_file.read_text().strip(), index_file.read_text().split()
+    url, index = read_url(url_file), index_file.read_text().split()
     ids = NewIds(session / "moved_ids.txt")
     source = _Source(url)
     present = {str(id_) for id_ in source.list()}

@@ -51,11 +51,14 @@ def key_in_environment() -> bytes | None:
     """Reads the signing key; returns None if none is configured.
 
     Raises:
-        UnusableKey: The file cannot be read, or the key is too short or too long.
+        UnusableKey: The variable is empty, the file cannot be read, or the key is too short or too
+            long.
     """
     path = os.environ.get(KEY_FILE)
-    if not path:
+    if path is None:
         return None
+    if not path:
+        raise UnusableKey(KEY_FILE, "the variable is empty; name a file, or unset it")
     try:
         with Path(path).open("rb") as file:
             content = file.read(_KEY_BYTES_MAX + 1)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from holdfast._engine.credential import NOT_A_PATH, VARIABLE, is_secret, namespace_of, path_of
+from holdfast._engine.credential import NOT_A_PATH, VARIABLE, Credential, is_secret, path_of
 from holdfast._engine.endpoint import split
+from holdfast.errors import AccessDenied
 from holdfast.persistence.uri import Uri
 
 WAIT = 60.0
@@ -58,7 +59,7 @@ class Location:
                 known = f"the parameters are {others} and timeout_s"
                 raise uri.bad(f"unknown parameter {name!r}; {known}")
         path = _path(uri, file) if is_secured else None
-        return cls(tuple(endpoints), _namespace(uri) or namespace_of(path), wait, path)
+        return cls(tuple(endpoints), _namespace(uri) or _default(uri, path), wait, path)
 
     @property
     def name(self) -> str:
@@ -81,6 +82,19 @@ def _namespace(uri: Uri) -> str:
             f"or {_spelt(written)!r} for the namespace {uri.path[1:]!r}"
         )
     return uri.path[1:]
+
+
+def _default(uri: Uri, credential: str | None) -> str:
+    """The namespace of a URI that names none."""
+    try:
+        own = None if credential is None else Credential.read(credential).namespace
+    except AccessDenied:
+        # The first call reports it.
+        return "default"
+    if not own and uri.path:
+        # This is what an unset variable leaves of `holdfast://HOST/$NAMESPACE`.
+        raise uri.bad("its namespace is empty; write one after the slash, such as default")
+    return own or "default"
 
 
 def _spelt(namespace: str) -> str:

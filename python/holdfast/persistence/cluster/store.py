@@ -10,12 +10,12 @@ from typing import Any, Callable
 from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
-from holdfast.errors import HoldfastError
+from holdfast.errors import BadRequest, HoldfastError
 from holdfast.persistence.backend import Backend, Filter, Head
 from holdfast.persistence.cluster import listing, load, save
 from holdfast.persistence.cluster.link import Home, Link
 from holdfast.persistence.cluster.location import Location
-from holdfast.persistence.errors import StoreError
+from holdfast.persistence.errors import StoreError, StoreRefused
 from holdfast.persistence.objects import ObjectStore
 from holdfast.persistence.per_process import PerProcess
 from holdfast.persistence.record import Record, Stored
@@ -28,9 +28,13 @@ class ClusterStore(ObjectStore):
     While the cluster cannot be reached, calls wait. They raise
     :class:`~holdfast.persistence.StoreUnavailable` after 60 s without progress, or as the URI says.
 
+    Saves and removals inherit fences as a client's writes do. They raise
+    :class:`~holdfast.persistence.StoreRefused` once such a claim or lock has ended.
+
     Args:
         uri: ``holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE``. The default port is 7480, the default
             namespace ``default``. One reachable node is enough; the client learns the others.
+            A slash without a namespace is refused.
             Parameters: ``peers=HOST:PORT,…`` further nodes; ``timeout_s=SECONDS`` how long calls
             wait for the cluster.
             For a secured cluster: ``holdfast+tls://[HOST:PORT,…]/NAMESPACE[?credential=PATH]``. The
@@ -61,7 +65,10 @@ def backend(name: str, location: Location | StoreError) -> Backend:
 def _link(location: Location | StoreError, home: Home) -> Link:
     if isinstance(location, StoreError):
         raise location
-    return Link(location, home)
+    try:
+        return Link(location, home)
+    except BadRequest as error:
+        raise StoreRefused(location.name, error.reason, error.message) from error
 
 
 class _Cluster:

@@ -15,7 +15,7 @@ import pytest
 
 from holdfast import AccessDenied, Client, stm
 from holdfast.instance import Instance
-from holdfast.persistence import Object, StoreRefused, make_store
+from holdfast.persistence import BadUri, Object, StoreRefused, make_store
 from tests.support.cluster import wait_until
 from tests.support.fork import in_child
 from tests.support.scale import scale
@@ -68,6 +68,8 @@ def test_read_only_client_reads_everything(secured, file):
     variable = stm.Store(credential=file).usevar("x")
     variable.set(1)
     variable.commit()
+    with pytest.raises(BadUri, match="its namespace is empty"):
+        make_store(f"holdfast+tls:///?credential={secured.credential}")
     saved = make_store(f"holdfast+tls:///?credential={file}").save(Object("Part", b"body"))
 
     reader = secured.add_client("reader", "--namespace", "default", "--read-only")

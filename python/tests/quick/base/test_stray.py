@@ -98,6 +98,20 @@ def test_keys_and_objects_are_data(client):
     assert object_.get("key\r") == 1
 
 
+@pytest.mark.parametrize(("name", "said"), [("staging", "'staging'.*holdfast ps"), ("", "empty")])
+def test_named_local_cluster_does_not_select_the_default_one(monkeypatch, name, said):
+    monkeypatch.delenv("HOLDFAST_ENDPOINTS", raising=False)
+    monkeypatch.setenv("HOLDFAST_NAME", name)
+    with pytest.raises(BadRequest, match=f"HOLDFAST_NAME is {said}"):
+        Client()
+    Client("a:1").close()
+    monkeypatch.setenv("HOLDFAST_ENDPOINTS", "a:1")
+    Client().close()
+    monkeypatch.delenv("HOLDFAST_ENDPOINTS")
+    monkeypatch.setenv("HOLDFAST_NAME", "default")
+    Client().close()
+
+
 def test_empty_values_are_refused_where_they_would_be_used(monkeypatch):
     for make in (lambda: Client(namespace=""), lambda: Client().in_namespace("")):
         with pytest.raises(BadRequest, match="namespace is empty"):

@@ -18,7 +18,7 @@ def test_uri_says_where_the_cluster_is():
     assert made.endpoints == ("a:1", "b:7480", "c:3", "[::1]:4")
     assert (made.namespace, made.wait) == ("site", 2.5)
     assert made.name == "holdfast://a:1,b:7480,c:3,[::1]:4/site"
-    for plain in ("holdfast://a:1", "holdfast://a:1/"):
+    for plain in ("holdfast://a:1", "holdfast://a:1?peers=b", "holdfast://a:1/default"):
         made = location(plain)
         assert (made.namespace, made.wait) == ("default", WAIT)
     made = location("holdfast://a:1/ci/jobs%2F")
@@ -32,6 +32,8 @@ def test_uri_says_where_the_cluster_is():
     ("uri", "said"),
     [
         ("holdfast:///site", "it has no host"),
+        ("holdfast://a:1/", "its namespace is empty"),
+        ("holdfast://a:1/?peers=b", "its namespace is empty"),
         ("holdfast+tls:///site", "it has no credential"),
         ("holdfast://a:x/site", "'a:x' is not of the form HOST or HOST:PORT"),
         ("holdfast://a:0/site", "'a:0' is not of the form"),

@@ -79,6 +79,9 @@ def test_environment_protects_unless_an_argument_overrides(
     tmp_path, tmp_path_factory, attack, monkeypatch, option
 ):
     if option == "key":
+        monkeypatch.setenv("HOLDFAST_PICKLE_KEY_FILE", "")
+        with pytest.raises(StoreError, match="KEY_FILE: the variable is empty"):
+            make_store(tmp_path)
         file = tmp_path_factory.mktemp("secret") / "key"
         monkeypatch.setenv("HOLDFAST_PICKLE_KEY_FILE", str(file))
         with pytest.raises(StoreError, match="cannot use the signing key"):

@@ -20,6 +20,7 @@ from holdfast.persistence import BadUri, UnloadableObject, UntrustedObject
 from tests.support.cluster import wait_until
 from tests.support.fork import start_for_result
 from tests.support.scale import scale
+from tests.system.gc3.conftest import url_of
 from tests.system.gc3.tasks import Echo, Job, collection, nested
 
 
@@ -149,6 +150,21 @@ def test_session_of_an_unreachable_cluster_keeps_its_index(tmp_path, url):
     assert (tmp_path / "s/session_ids.txt").read_text() == index
     (tmp_path / "s/store.url").write_text(url)
     assert len(Session(str(tmp_path / "s"))) == 3
+
+
+# guarantee: stores-from-uris
+def test_only_an_older_session_opens_with_an_empty_namespace(tmp_path, cluster):
+    path, empty = str(tmp_path / "s"), url_of(cluster, "")
+    for _ in range(2):
+        with pytest.raises(BadUri, match="its namespace is empty"):
+            Session(path, store_or_url=empty)
+    Session(path, store_or_url=url_of(cluster, "default")).add(Echo("old"))
+    (tmp_path / "s/store.url").write_text(empty)
+    session = Session(path)
+    session.add(Echo("new"))
+    session.flush()
+    assert len(Session(path)) == 2
+    Session(path).destroy()
 
 
 # Nor does one that does not find the class of a task.
