@@ -1,10 +1,10 @@
-//! The flags with which every write of a value or a variable names its claim or its lock, or declines to inherit one.
+//! The flags with which a write names a claim or a lock, or declines to inherit any.
 
 use std::str::FromStr;
 
 use clap::Args;
 use holdfast_client::stm::Store;
-use holdfast_client::{Client, Fence, LockFence, State};
+use holdfast_client::{Fence, LockFence, State};
 
 use super::changesource::claim;
 use super::guarded::environment;
@@ -13,45 +13,57 @@ use crate::output::{Code, Failure, Outcome};
 
 #[derive(Debug, Args)]
 pub(crate) struct FenceArgs {
-    /// Write only while this claim of a change source is valid [default: the innermost claim or lock under which
-    /// this command runs]
+    /// Write only while this claim of a change source is valid; the claims and locks under which this command runs
+    /// count too
     #[arg(long, value_name = "CHANGESOURCE:FENCE", allow_hyphen_values = true)]
     fence: Option<FenceRef>,
     /// Write only while this lock is held
-    #[arg(long, value_name = "LOCK:FENCE", allow_hyphen_values = true, conflicts_with = "fence")]
+    #[arg(long, value_name = "LOCK:FENCE", allow_hyphen_values = true)]
     lock: Option<FenceRef>,
-    /// Write even if the claim or lock under which this command runs has ended
-    #[arg(long, conflicts_with_all = ["fence", "lock"])]
+    #[command(flatten)]
+    inherit: InheritArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InheritArgs {
+    /// Write even if a claim or lock under which this command runs has ended
+    #[arg(long)]
     no_fence: bool,
 }
 
-impl FenceArgs {
-    /// The API of object state, under the fence.
-    pub(super) async fn state(&self, connection: &Connection) -> Outcome<State> {
-        let state = self.client(connection)?.state();
-        Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
-            (Some(claim), _) => state.with_fence(claim),
-            (None, Some(lock)) => state.with_fence(lock),
-            (None, None) => state,
-        })
-    }
-
-    /// The API of variables, under the fence. It retries a commit until the call timeout while the cluster is busy.
-    pub(super) async fn store(&self, connection: &Connection) -> Outcome<Store> {
-        let store = self.client(connection)?.stm().with_budget(connection.client.call_timeout());
-        Ok(match (self.claim(connection).await?, self.lock(connection).await?) {
-            (Some(claim), _) => store.with_claim(claim),
-            (None, Some(lock)) => store.with_fence(lock),
-            (None, None) => store,
-        })
-    }
-
-    /// The client, with the inherited grants unless a flag has chosen the fence.
-    fn client(&self, connection: &Connection) -> Outcome<Client> {
-        Ok(match self.no_fence || self.fence.is_some() || self.lock.is_some() {
-            true => connection.client.clone(),
+impl InheritArgs {
+    /// Clones the connection, with the inherited fences unless the flag declines them.
+    pub(super) fn apply(&self, connection: &Connection) -> Outcome<Connection> {
+        let mut chosen = connection.clone();
+        chosen.client = match self.no_fence {
+            true => connection.client.unfenced(),
             false => connection.client.with_grants(environment::inherited()?),
-        })
+        };
+        Ok(chosen)
+    }
+}
+
+impl FenceArgs {
+    /// Clones the connection, with the fences that the flags choose.
+    pub(super) async fn apply(&self, connection: &Connection) -> Outcome<Connection> {
+        let mut fenced = self.inherit.apply(connection)?;
+        if let Some(claim) = self.claim(connection).await? {
+            fenced.client = fenced.client.with_fence(claim);
+        }
+        if let Some(lock) = self.lock(connection).await? {
+            fenced.client = fenced.client.with_fence(lock);
+        }
+        Ok(fenced)
+    }
+
+    /// The API of object state, under the fences.
+    pub(super) async fn state(&self, connection: &Connection) -> Outcome<State> {
+        Ok(self.apply(connection).await?.client.state())
+    }
+
+    /// The API of variables, under the fences. It retries a commit until the call timeout while the cluster is busy.
+    pub(super) async fn store(&self, connection: &Connection) -> Outcome<Store> {
+        Ok(self.apply(connection).await?.client.stm().with_budget(connection.client.call_timeout()))
     }
 
     /// Looks up the change source of `--fence`. A missing one counts as a stale fence, because exit code 1 would tell

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::changesource::claim::claim_text;
 use super::changesource::waiters::Waiters;
+use super::fence::InheritArgs;
 use super::remove;
 use crate::cluster::plugin::{self, MasterReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
@@ -60,12 +61,16 @@ pub(crate) enum MasterVerb {
         /// Forget all masters of the namespace that have no lease
         #[arg(long, conflicts_with = "name")]
         down: bool,
+        #[command(flatten)]
+        inherit: InheritArgs,
     },
     /// Remove a master, and free its change sources; exit 1 if it has a live lease
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
         /// Name of the master
         name: String,
+        #[command(flatten)]
+        inherit: InheritArgs,
     },
 }
 
@@ -81,8 +86,12 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
             show(&connection.reading(read.local), name, output).await
         }
         MasterVerb::Expire { name } => expire(&connection, name, output).await,
-        MasterVerb::Forget { name, .. } => forget(&connection, name.as_deref(), output).await,
-        MasterVerb::Remove { name } => remove(&connection, name, output).await,
+        MasterVerb::Forget { name, inherit, .. } => {
+            forget(&inherit.apply(&connection)?, name.as_deref(), output).await
+        }
+        MasterVerb::Remove { name, inherit } => {
+            remove(&inherit.apply(&connection)?, name, output).await
+        }
     };
     connection.close().await;
     done.map(|()| Exit::Done)

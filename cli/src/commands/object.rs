@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use holdfast_client::persistence::{ClusterStore, Error, Filter, Id, Listed, Object, Store as _};
 use serde_json::{Value, json};
 
+use super::fence::FenceArgs;
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::files::Input;
 use crate::output::long_list::LongList;
@@ -33,6 +34,8 @@ pub(crate) enum ObjectVerb {
         file: PathBuf,
         #[command(flatten)]
         about: AboutArgs,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Write the bytes of a stored object to stdout; exit 1 if it does not exist
     #[command(visible_alias = "get")]
@@ -50,6 +53,8 @@ pub(crate) enum ObjectVerb {
         file: PathBuf,
         #[command(flatten)]
         about: AboutArgs,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Remove stored objects; a missing object is not an error
     #[command(visible_aliases = ["rm", "del", "delete"])]
@@ -57,6 +62,8 @@ pub(crate) enum ObjectVerb {
         /// Ids of the stored objects
         #[arg(required = true, value_name = "ID")]
         ids: Vec<Id>,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// List the stored objects
     #[command(visible_alias = "ls")]
@@ -76,6 +83,15 @@ impl ObjectVerb {
     /// Whether `--local` was given.
     pub(crate) fn is_local(&self) -> bool {
         matches!(self, Self::Load { read, .. } | Self::List { read, .. } if read.local)
+    }
+
+    fn fence(&self) -> Option<&FenceArgs> {
+        match self {
+            Self::Save { fence, .. } | Self::Replace { fence, .. } | Self::Remove { fence, .. } => {
+                Some(fence)
+            }
+            Self::Load { .. } | Self::List { .. } => None,
+        }
     }
 }
 
@@ -112,7 +128,10 @@ impl FromStr for MetadataEntry {
 
 /// Runs `holdfast object …`.
 pub(crate) async fn run(args: &ObjectArgs, output: Output) -> Outcome<Exit> {
-    let connection = Connection::open(&args.call, output).await?.reading(args.verb.is_local());
+    let mut connection = Connection::open(&args.call, output).await?.reading(args.verb.is_local());
+    if let Some(fence) = args.verb.fence() {
+        connection = fence.apply(&connection).await?;
+    }
     let objects =
         Objects { store: ClusterStore::of_client(&connection.client), connection, output };
     let done = objects.carry_out(&args.verb).await;
@@ -129,10 +148,10 @@ struct Objects {
 impl Objects {
     async fn carry_out(&self, verb: &ObjectVerb) -> Outcome<Exit> {
         match verb {
-            ObjectVerb::Save { file, about } => self.save(file, about).await,
+            ObjectVerb::Save { file, about, .. } => self.save(file, about).await,
             ObjectVerb::Load { id, .. } => self.load(*id).await,
-            ObjectVerb::Replace { id, file, about } => self.replace(*id, file, about).await,
-            ObjectVerb::Remove { ids } => self.remove(ids).await,
+            ObjectVerb::Replace { id, file, about, .. } => self.replace(*id, file, about).await,
+            ObjectVerb::Remove { ids, .. } => self.remove(ids).await,
             ObjectVerb::List { class, metadata, .. } => {
                 let filter = Filter { class_name: class.clone(), metadata: entries(metadata) };
                 self.list(&filter).await

@@ -21,7 +21,6 @@ pub use backups::{Backup, BackupPart, Backups};
 pub use change_sources::{Awaited, ChangeSource, ChangeSources, Claimant, Claimed};
 pub use cluster::{Cluster, JoinRequest, Joined, Member, Members, NodeStatus, Role};
 pub use contests::{Contender, Contest};
-pub(crate) use fence::Carried;
 pub use fence::{AnyFence, Fence, LockFence};
 pub use follow::{Batch, Follower};
 pub use instance::{Instance, InstanceError, Origin};

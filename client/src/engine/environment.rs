@@ -18,12 +18,12 @@ impl Client {
     /// | `HOLDFAST_NAMESPACE` | the namespace of all calls | the credential's, or `default` |
     ///
     /// Under `holdfast lock` or `changesource claim`, the client also takes over the nodes that the command has learned.
-    /// A write of a value or a variable that has no fence of its own then carries the fence of the innermost claim or lock
-    /// in its cluster and namespace. A lock counts only while this process is in the session of the lock's command.
+    /// Like every client, it inherits their [fences](Client#fences).
     ///
     /// # Errors
     /// If a variable is malformed, or if `HOLDFAST_ENDPOINTS` or `HOLDFAST_NAMESPACE` is empty, and the errors of
-    /// [`Credential::read`]. The first call reports an invalid address.
+    /// [`Credential::read`]. The first call reports an invalid address. The default address is refused while
+    /// `HOLDFAST_NAME` selects another local cluster than `default`.
     pub fn from_env() -> io::Result<Client> {
         Client::from_variables(env::var, Credential::from_env()?)
     }
@@ -47,7 +47,16 @@ impl Client {
         let mut config = match &credential {
             _ if !given.is_empty() => ClientConfig::new(&given),
             Some(credential) => ClientConfig::new(&credential.file().endpoints),
-            None => ClientConfig::default(),
+            None => match text("HOLDFAST_NAME")?.as_deref() {
+                None | Some("default") => ClientConfig::default(),
+                Some("") => return Err(empty("HOLDFAST_NAME")),
+                Some(name) => {
+                    return Err(invalid(format!(
+                        "HOLDFAST_NAME is {name:?}, but a client cannot find a local cluster by its name; set \
+                     HOLDFAST_ENDPOINTS to the addresses that holdfast ps lists"
+                    )));
+                }
+            },
         };
         match text("HOLDFAST_NAMESPACE")? {
             Some(namespace) if namespace.is_empty() => return Err(empty("HOLDFAST_NAMESPACE")),
@@ -85,10 +94,20 @@ mod tests {
 
     #[test]
     fn empty_variables_are_refused() {
-        for (name, empty) in [("ENDPOINTS", ""), ("ENDPOINTS", " ,"), ("NAMESPACE", "")] {
+        for (name, empty) in
+            [("ENDPOINTS", ""), ("ENDPOINTS", " ,"), ("NAMESPACE", ""), ("NAME", "")]
+        {
             let error = made(&[(name, empty)]).unwrap_err().to_string();
             assert!(error.starts_with(&format!("HOLDFAST_{name} is empty")), "{error}");
         }
+    }
+
+    #[test]
+    fn a_named_local_cluster_does_not_select_the_default_one() {
+        let error = made(&[("NAME", "staging")]).unwrap_err().to_string();
+        assert!(error.contains("\"staging\"") && error.contains("holdfast ps"), "{error}");
+        assert_eq!(client(&[("NAME", "default")]).endpoints(), ["127.0.0.1:7480"]);
+        assert_eq!(client(&[("NAME", "staging"), ("ENDPOINTS", "a:1")]).endpoints(), ["a:1"]);
     }
 
     #[test]

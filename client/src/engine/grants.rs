@@ -1,14 +1,25 @@
-//! The *grants* that a program inherits: the claims and locks of the `holdfast` commands under which it runs.
+//! The *grants* that a write inherits: the claims and locks of the `holdfast` commands under which the program runs,
+//! and the claims of the turns whose work makes the call.
 //!
-//! `HOLDFAST_GRANTS` lists them as JSON, the outermost first. The items are public only for the command, and may change
-//! in any release.
+//! `HOLDFAST_GRANTS` lists the former as JSON, the outermost first. A daemon keeps that text across upgrades, so its
+//! members only ever grow. A lock is *detached* in a process outside the session of the lock's command.
+//!
+//! The items are public only for the command, and may change in any release.
 
 use std::env::{self, VarError};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, fs, io};
 
 use holdfast_proto::v1 as proto;
 use serde::{Deserialize, Serialize};
+
+use super::client::Client;
+
+tokio::task_local! {
+    /// The claims of the turns whose work is being polled.
+    static TURNS: Grants;
+}
 
 /// The name of the environment variable.
 pub const VARIABLE: &str = "HOLDFAST_GRANTS";
@@ -17,36 +28,39 @@ pub const INHERITED_FROM: &str = "inherited_from";
 
 /// A list of grants. Clones are cheap.
 #[derive(Debug, Clone, Default)]
-pub struct Grants(Arc<[Grant]>);
+pub struct Grants(Arc<[Arc<Grant>]>);
 
 /// One claim or lock.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Grant {
-    /// What was granted.
     #[serde(flatten)]
-    pub kind: Kind,
-    /// The id of the cluster that has granted it.
-    pub cluster: String,
-    /// Its namespace; never empty.
-    pub namespace: String,
+    pub(super) kind: Kind,
+    pub(super) cluster: String,
+    /// Never empty.
+    namespace: String,
     /// The name of the change source or the lock.
-    pub name: String,
-    /// Its fencing token.
+    name: String,
     #[serde(with = "decimal")]
-    pub fence: u64,
+    fence: u64,
+    /// Where the holder has reached the cluster. Release 0.12.0 lists none.
+    #[serde(default)]
+    endpoints: Vec<String>,
+    /// Set once the lock is detached and known to be released.
+    #[serde(skip)]
+    is_dropped: AtomicBool,
 }
 
 /// The kind of a [`Grant`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum Kind {
-    /// A claim, which applies to all of the command's processes.
+    /// A claim, whose fence is never dropped.
     Claim {
         /// The id of the change source.
         #[serde(with = "decimal")]
         source: i64,
     },
-    /// A lock, which applies only within one session. So a daemon that the command starts can write after the release.
+    /// A lock, whose fence a daemon drops after the release.
     Lock {
         /// The command's session, as getsid(2) gives it.
         session: i32,
@@ -69,31 +83,83 @@ impl Grants {
             Err(VarError::NotPresent) => Ok(Vec::new()),
             Err(VarError::NotUnicode(_)) => Err("it is not UTF-8".to_owned()),
         };
-        list.map(|list| Grants(list.into())).map_err(|why| {
+        list.map(|list| Grants(list.into_iter().map(Arc::new).collect())).map_err(|why| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("{VARIABLE} is malformed: {why}"))
         })
     }
 
     /// Returns the variable's text for a command that also runs under `inner`.
-    #[must_use]
-    pub fn text_with(&self, inner: &Grant) -> String {
-        let list = Vec::from_iter(self.0.iter().chain([inner]));
+    ///
+    /// Asks `client` for the released locks among the detached ones, and leaves them out. Otherwise a daemon that keeps
+    /// restarting itself under a lock would collect more fences than a write can have.
+    pub async fn text_with(&self, inner: &Grant, client: &Client) -> String {
+        if self.of(client.named_namespace()).any(|grant| grant.is_detached()) {
+            // After an error, the grants stay, and the command's writes meet that error themselves.
+            let _ = client.with_grants(self.clone()).check_fences().await;
+        }
+        let list = Vec::from_iter(self.kept().map(|grant| &**grant).chain([inner]));
         serde_json::to_string(&list).expect("strings and numbers are JSON")
     }
 
-    /// The grants of a namespace that apply to this process now, the innermost first.
-    pub(crate) fn applying<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Grant> {
-        let of_namespace = self.0.iter().rev().filter(move |grant| grant.namespace == namespace);
-        of_namespace.filter(|grant| match grant.kind {
-            Kind::Claim { .. } => true,
-            // In doubt the write is fenced, because a needless refusal loses nothing.
-            Kind::Lock { session } => own_session().is_none_or(|own| own == session),
-        })
+    /// The grants of a namespace, the outermost first.
+    pub(super) fn of(&self, namespace: &str) -> impl Iterator<Item = Arc<Grant>> {
+        self.kept().filter(move |grant| grant.namespace == namespace).cloned()
+    }
+
+    /// Calls `read` with the claims of the caller's turns, if it runs in any.
+    pub(super) fn with_turns<T>(read: impl FnOnce(&Grants) -> T) -> Option<T> {
+        TURNS.try_with(read).ok()
+    }
+
+    fn kept(&self) -> impl Iterator<Item = &Arc<Grant>> {
+        self.0.iter().filter(|grant| !grant.is_dropped.load(Ordering::Relaxed))
     }
 }
 
 impl Grant {
-    pub(crate) fn wire_fence(&self) -> proto::Fence {
+    /// Describes a grant in the namespace of `client`, which `cluster` has given at these endpoints.
+    #[must_use]
+    pub fn new(
+        client: &Client,
+        (cluster, endpoints): (String, Vec<String>),
+        kind: Kind,
+        name: &str,
+        fence: u64,
+    ) -> Grant {
+        let (namespace, name) = (client.named_namespace().to_owned(), name.to_owned());
+        Grant { kind, cluster, namespace, name, fence, endpoints, is_dropped: false.into() }
+    }
+
+    /// Runs a turn's work, whose writes inherit this claim. Tasks that the work spawns do not.
+    pub(crate) async fn around<F: Future>(self, work: F) -> F::Output {
+        let outer = Grants::with_turns(Grants::clone).unwrap_or_default();
+        TURNS.scope(Grants(outer.0.iter().cloned().chain([Arc::new(self)]).collect()), work).await
+    }
+
+    /// Reads the session each time, because a daemon may make its client before it leaves the session.
+    pub(super) fn is_detached(&self) -> bool {
+        match self.kind {
+            Kind::Claim { .. } => false,
+            // In doubt the write is fenced, because a needless refusal loses nothing.
+            Kind::Lock { session } => own_session().is_some_and(|own| own != session),
+        }
+    }
+
+    pub(super) fn drop_for_good(&self) {
+        self.is_dropped.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
+        let plain = |endpoint: &str| {
+            let endpoint = endpoint.to_ascii_lowercase();
+            endpoint
+                .strip_prefix("localhost:")
+                .map_or(endpoint.clone(), |port| format!("127.0.0.1:{port}"))
+        };
+        self.endpoints.iter().any(|own| plain(own) == plain(endpoint))
+    }
+
+    pub(super) fn wire_fence(&self) -> proto::Fence {
         let (changesource_id, lock) = match self.kind {
             Kind::Claim { source } => (source, String::new()),
             Kind::Lock { .. } => (0, self.name.clone()),

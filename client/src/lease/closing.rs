@@ -5,6 +5,7 @@
 //! closes the lease, through `exit`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -58,7 +59,9 @@ impl Closing {
 impl Drop for Closing {
     fn drop(&mut self) {
         let held = &self.held;
-        let close = async |client: Client| client.masters().close_lease(held.lease.id).await;
+        let is_lost = held.is_forfeit.load(Ordering::Relaxed);
+        let close =
+            async |client: Client| client.masters().close(held.lease.id, None, is_lost).await;
         if !self.is_done
             && let Err(error) = call_at_exit(held, self.began, close)
         {

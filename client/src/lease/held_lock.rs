@@ -2,6 +2,8 @@
 //!
 //! Invariant: the holder marks a lock as lost before it sends any request that frees the lock.
 
+use std::sync::atomic::Ordering;
+
 use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
@@ -92,6 +94,12 @@ impl HeldLock {
             return Err(Error::LeaseLost { lease, applied: Applied::No });
         }
         closed
+    }
+
+    /// Makes the release count as a loss, so that no process drops the lock's fence. For the command `holdfast`.
+    #[doc(hidden)]
+    pub fn forfeit(&self) {
+        self.lease().held.is_forfeit.store(true, Ordering::Relaxed);
     }
 
     /// Stops renewing the lock without freeing it, as if this program had died. Use this method when the work under the

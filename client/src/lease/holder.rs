@@ -172,6 +172,7 @@ impl LeaseHolder {
                                 is_released: watch::Sender::new(false),
                                 loss_logged: Once::new(),
                                 failed: OnceLock::new(),
+                                is_forfeit: false.into(),
                                 is_closed: false.into(),
                                 runtime: Handle::current(),
                                 _instance: master.map(|(_, instance)| instance.clone()),

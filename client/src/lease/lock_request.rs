@@ -187,7 +187,7 @@ impl Grantable for LockRequest {
     }
 
     async fn release(&self, client: &Client, token: u64) -> Result<bool, Error> {
-        client.locks().release(&self.name, token).await
+        client.locks().release_as(&self.name, token, true).await
     }
 
     async fn group(&self, _: &Client, _: &Groups) -> Result<Vec<Resource>, Error> {

@@ -55,6 +55,8 @@ pub(super) struct Held {
     pub(super) loss_logged: Once,
     /// Set if a master's work has failed: the time of its last sign of work, since boot.
     pub(super) failed: OnceLock<Duration>,
+    /// Whether the work under the lock may run on, so that closing the lease is no release.
+    pub(super) is_forfeit: AtomicBool,
     /// Whether the cluster has confirmed that the lease is closed.
     pub(super) is_closed: AtomicBool,
     pub(super) ledger: Arc<Ledger>,
@@ -167,7 +169,9 @@ impl Held {
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         self.report_failure(&renewer).await?;
-        let freed = self.note(renewer.masters().close(self.lease.id, self.lock.get()).await?);
+        let is_lost = self.is_forfeit.load(Ordering::Relaxed);
+        let freed =
+            self.note(renewer.masters().close(self.lease.id, self.lock.get(), is_lost).await?);
         self.is_closed.store(true, Ordering::Relaxed);
         if self.lease.master == 0 {
             self.client.keep_session_of(&renewer);

@@ -63,7 +63,7 @@ mod value;
 
 use std::time::Duration;
 
-use crate::api::{AnyFence, Fence, LockFence};
+use crate::api::{Fence, LockFence};
 use crate::base::Error;
 use crate::engine::{Client, numbered};
 
@@ -86,15 +86,13 @@ pub struct Store {
     client: Client,
     budget: Duration,
     writes: Writes,
-    /// The claim or lock that must still be held for a commit to be applied.
-    fence: Option<AnyFence>,
 }
 
 impl Client {
     /// Returns the API for software transactional memory, which provides variables with versions.
     #[must_use]
     pub fn stm(&self) -> Store {
-        Store { client: self.clone(), budget: BUDGET, writes: Writes::All, fence: None }
+        Store { client: self.clone(), budget: BUDGET, writes: Writes::All }
     }
 }
 
@@ -114,18 +112,18 @@ impl Store {
         Store { writes, ..self.clone() }
     }
 
-    /// Returns a clone of this handle whose commits require a lock. The cluster refuses a commit as `LOCK_LOST` if the
+    /// Returns a clone of this handle whose commits also require a lock. The cluster refuses a commit as `LOCK_LOST` if the
     /// lock named by `fence` is no longer held when the commit is applied.
     #[must_use]
     pub fn with_fence(&self, fence: LockFence) -> Store {
-        Store { fence: Some(fence.into()), ..self.clone() }
+        Store { client: self.client.with_fence(fence), ..self.clone() }
     }
 
     /// Like [`Store::with_fence`], for the claim of a change source. The cluster refuses a commit as `STALE_FENCE` once
     /// the claim has ended.
     #[must_use]
     pub fn with_claim(&self, fence: Fence) -> Store {
-        Store { fence: Some(fence.into()), ..self.clone() }
+        Store { client: self.client.with_fence(fence), ..self.clone() }
     }
 
     /// Reads a variable and returns a local copy. A variable that does not exist has version 0 and no
@@ -197,7 +195,7 @@ impl Store {
     /// Prepares a commit from a plan. Nothing is sent before [`Commit::commit`].
     #[must_use]
     pub fn prepare(&self, plan: Plan) -> Commit {
-        Commit::new(self.client.clone(), self.budget, plan, self.fence.clone())
+        Commit::new(self.client.clone(), self.budget, plan)
     }
 
     /// Deletes a variable, whatever its value; returns whether it existed.
@@ -289,9 +287,9 @@ impl Store {
         Listing::open(&self.client, prefix, false).await
     }
 
-    /// Returns a clone with the fence of `other`, if that has one.
+    /// Returns a clone with the fences of `other`, if the program has chosen those.
     fn under(&self, other: &Store) -> Store {
-        Store { fence: other.fence.clone().or_else(|| self.fence.clone()), ..self.clone() }
+        Store { client: self.client.under(&other.client), ..self.clone() }
     }
 
     async fn collect(&self, prefix: &Prefix, only_keys: bool) -> Result<Snapshot, Error> {
@@ -310,7 +308,7 @@ numbered! {
     GetVariablesRequest {}
     GetVariablesResponse { ; variables }
     Comparison { mod_revision: Revision }
-    CommitRequest { ; comparisons, fence }
+    CommitRequest { ; comparisons }
     CommitResponse { ; conflicts }
     ConflictingVariable { ; variable }
     ListVariablesRequest {}

@@ -130,7 +130,9 @@ impl Holder<'_> {
         env.extend(environment::of_cluster(self.connection, self.args.rules()).await);
         if !self.args.no_fence {
             let kind = Kind::Claim { source: change_source };
-            env.push(environment::with_grant(&self.outer, self.connection, kind, source, fence));
+            env.push(
+                environment::with_grant(&self.outer, self.connection, kind, source, fence).await,
+            );
         }
         let job = Job {
             subject: format!("change source {source}"),

@@ -1,11 +1,16 @@
 //! The environment variables with which a command under a lock or a claim reaches its cluster, and fences its writes.
 
+use std::time::Duration;
+
 use holdfast_client::grants::{self, Grant, Grants, Kind};
 
 use super::ending::Rules;
 use super::handle::Variable;
 use crate::cluster::{Connection, credential};
 use crate::output::{Code, Failure, Outcome};
+
+/// How long the start of a command may wait to learn which outer locks were released.
+const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// The grants under which this process runs.
 pub(crate) fn inherited() -> Outcome<Grants> {
@@ -16,7 +21,7 @@ pub(crate) fn inherited() -> Outcome<Grants> {
 }
 
 /// Adds a grant of the connection's cluster and namespace to the `outer` ones.
-pub(crate) fn with_grant(
+pub(crate) async fn with_grant(
     outer: &Grants,
     connection: &Connection,
     kind: Kind,
@@ -24,10 +29,12 @@ pub(crate) fn with_grant(
     fence: u64,
 ) -> Variable {
     let client = &connection.client;
-    let cluster = client.cluster_id().unwrap_or_default();
-    let (namespace, name) = (client.namespace().to_owned(), name.to_owned());
-    let inner = Grant { kind, cluster, namespace, name, fence };
-    (grants::VARIABLE, Some(outer.text_with(&inner).into()))
+    let place = (client.cluster_id().unwrap_or_default(), client.confirmed_endpoints().await);
+    let inner = Grant::new(client, place, kind, name, fence);
+    (
+        grants::VARIABLE,
+        Some(outer.text_with(&inner, &connection.within(ASK_MAX).client).await.into()),
+    )
 }
 
 /// A grant's fence is valid only in its cluster and namespace, so the command gets both.

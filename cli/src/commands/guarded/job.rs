@@ -47,6 +47,10 @@ pub(crate) trait Grant {
     /// Notes that the command has failed, and has shown no sign of work for `idle`. Only a claim tells the cluster.
     fn note_failure(&self, _idle: Duration) {}
 
+    /// Notes that the command was killed, so that work in a container or another session may run on. Only a lock tells
+    /// the cluster, because the fence of a claim is never dropped.
+    fn note_kill(&self) {}
+
     /// Frees the grant, and returns whether it was still held.
     async fn release(self) -> Result<bool, Error>;
 
@@ -134,6 +138,9 @@ impl Job<'_> {
             self.follow_guard(&held, descendants.callers_group, pipe, signals, &mut stop).await;
         if stop.reason.is_none() && !signals.is_told_to_stop() && has_crashed(&ended) {
             held.note_failure(Duration::ZERO);
+        }
+        if was_killed(&ended) {
+            held.note_kill();
         }
         let survivors = match &ended {
             Ok(summary) => Ok(summary.survivors.clone()),
@@ -346,6 +353,12 @@ impl Job<'_> {
             stop.kill_at = Some(at);
         }
     }
+}
+
+/// Whether a signal has ended the command or its guard. A shell reports that of a child by an exit code above 128.
+fn was_killed(ended: &Outcome<Summary>) -> bool {
+    let has_exited = |it: &Summary| it.code.is_some_and(|code| code <= children::exit_code(0));
+    !ended.as_ref().is_ok_and(|summary| has_exited(summary) && !summary.has_killed)
 }
 
 /// Whether the command or its guard has ended badly. A command that dies of SIGQUIT was told to stop.

@@ -57,6 +57,10 @@ impl Grant for HeldLock {
         HeldLock::is_live(self)
     }
 
+    fn note_kill(&self) {
+        self.forfeit();
+    }
+
     async fn release(self) -> Result<bool, Error> {
         match HeldLock::release(self).await {
             Err(error) if error.known_reason() == Some(Reason::LeaseLost) => Ok(false),
@@ -191,13 +195,10 @@ impl Holder<'_> {
         if self.args.passes_grant() {
             // Without /proc, the guard does not start the command.
             let kind = Kind::Lock { session: grants::own_session().unwrap_or_default() };
-            env.push(environment::with_grant(
-                &self.outer,
-                self.connection,
-                kind,
-                self.name,
-                grant.token,
-            ));
+            env.push(
+                environment::with_grant(&self.outer, self.connection, kind, self.name, grant.token)
+                    .await,
+            );
         }
         Job {
             subject: format!("lock {}", self.name),

@@ -114,6 +114,8 @@ pub(crate) enum StateVerb {
         /// Remove it even while a master of the namespace is alive
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// Print changes to a state object until interrupted
     Watch {
@@ -170,6 +172,8 @@ pub(crate) enum StateVerb {
         /// List the values that would be written, and write nothing
         #[arg(long, conflicts_with = "from_buildbot_sql")]
         dry_run: bool,
+        #[command(flatten)]
+        fence: FenceArgs,
     },
     /// List the state objects, or the keys and values of one object
     #[command(visible_alias = "ls")]

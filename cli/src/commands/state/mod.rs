@@ -97,9 +97,9 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             let options = follow::Options { after: after.as_deref(), wants_empty: *empty_batches };
             follow::run(connection, object, options, output).await
         }
-        StateVerb::Drop { object, force } => {
+        StateVerb::Drop { object, force, fence } => {
             let id = Source::cluster(connection, false).existing(object).await?;
-            let removal = connection.client.removal();
+            let removal = fence.apply(connection).await?.client.removal();
             match force {
                 true => connection.call(removal.force_remove_object(id)).await?,
                 false => connection.call(removal.remove_object(id)).await?,
@@ -118,14 +118,14 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             let prefix = format!("state/{object}/{key}");
             watch::watch(connection, &prefix, *from_revision, output).await
         }
-        StateVerb::Import { from_buildbot_sql: Some(url), .. } => {
-            buildbot_sql::import(&importing(connection), url, output).await
+        StateVerb::Import { from_buildbot_sql: Some(url), fence, .. } => {
+            buildbot_sql::import(&importing(connection, fence).await?, url, output).await
         }
-        StateVerb::Import { file, from_buildbot_sql: None, overwrite, dry_run } => {
+        StateVerb::Import { file, from_buildbot_sql: None, overwrite, dry_run, fence } => {
             // Argument validation ensures that there is either a file or a database.
             let file = file.as_deref().unwrap_or(Path::new("-"));
             let (connection, has_namespace) =
-                (&importing(connection), !args.call.namespace.is_empty());
+                (&importing(connection, fence).await?, !args.call.namespace.is_empty());
             let mode = compare::Mode { overwrite: *overwrite, dry_run: *dry_run, has_namespace };
             match mode.overwrite || mode.dry_run {
                 true => compare::import(connection, file, mode, output).await,
@@ -136,10 +136,10 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
 }
 
 /// An import takes any namespace, so that data can move to another cluster under its old name.
-fn importing(connection: &Connection) -> Connection {
+async fn importing(connection: &Connection, fence: &FenceArgs) -> Outcome<Connection> {
     let mut unchecked = connection.clone();
     unchecked.client = connection.client.with_unchecked_namespace();
-    unchecked
+    fence.apply(&unchecked).await
 }
 
 impl ObjectKey<'_> {
@@ -246,7 +246,7 @@ async fn get(
     let (_, value) = source.by_name(object, |id| source.value(id, key)).await?;
     let value = value.ok_or_else(|| absent(object, key))?;
     newline.answer(output, &value.bytes, || {
-        let mut row = shared(object).item(key, &value.bytes, value.mod_revision);
+        let mut row = shared(object).item(key, &value.bytes, value.mod_revision, None);
         row["revision"] = json!(value.revision.to_string());
         with_schema(schema::STATE, row)
     });
@@ -262,7 +262,7 @@ async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<E
         for it in &page.items {
             list.push(
                 || [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)],
-                || shared(object).item(&it.name, &it.bytes, it.mod_revision),
+                || shared(object).item(&it.name, &it.bytes, it.mod_revision, None),
             );
         }
         let Some(last) = page.items.last().filter(|_| page.more) else { break };
@@ -343,12 +343,12 @@ mod tests {
     fn an_item_keeps_the_text_of_its_value() {
         let object: ObjectName = "demo".parse().unwrap();
         assert_eq!(
-            shared(&object).item("greeting", b"\"hello\"", 9_007_199_254_740_993).to_string(),
+            shared(&object).item("greeting", b"\"hello\"", 9_007_199_254_740_993, None).to_string(),
             "{\"class\":\"cli\",\"key\":\"greeting\",\"mod_revision\":\"9007199254740993\",\
              \"name\":\"demo\",\"object\":\"cli/demo\",\"value\":\"\\\"hello\\\"\"}"
         );
         assert_eq!(
-            shared(&object).item("k", &[0xff], 1)["value"].to_string(),
+            shared(&object).item("k", &[0xff], 1, None)["value"].to_string(),
             r#"{"base64":"/w=="}"#
         );
     }

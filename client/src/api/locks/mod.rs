@@ -141,9 +141,21 @@ impl Locks {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn release(&self, name: &str, token: u64) -> Result<bool, Error> {
+        let by_holder = self.client.ledgers().iter().any(|ledger| ledger.tokens.has(token));
+        self.release_as(name, token, by_holder).await
+    }
+
+    /// Unless the holder releases it, the cluster remembers the grant as lost.
+    pub(crate) async fn release_as(
+        &self,
+        name: &str,
+        token: u64,
+        by_holder: bool,
+    ) -> Result<bool, Error> {
         let resource = Resource::Lock(name.to_owned());
         let (namespace, name) = (self.namespace(), name.to_owned());
-        let request = proto::ReleaseLockRequest { context: None, namespace, name, token };
+        let request =
+            proto::ReleaseLockRequest { context: None, namespace, name, token, by_holder };
         let release = async { Ok(self.client.write(request).await?.released) };
         Ledger::release(&self.client.ledgers(), resource, token, release).await
     }

@@ -17,7 +17,7 @@ impl State {
     /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, as
     /// `NOT_A_NUMBER` if the value is not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow.
     pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
-        let response = self.edit(object, name, Edit::Add(number), None).await?;
+        let response = self.edit(object, name, Edit::Add(number)).await?;
         Ok(response.sum.unwrap_or_default())
     }
 
@@ -33,8 +33,7 @@ impl State {
         number: i64,
         fence: impl Into<AnyFence>,
     ) -> Result<i64, Error> {
-        let response = self.edit(object, name, Edit::Add(number), Some(fence.into())).await?;
-        Ok(response.sum.unwrap_or_default())
+        self.with_fence(fence).add(object, name, number).await
     }
 
     /// Appends to a value, and returns its new length in bytes. A missing value is treated as empty. Concurrent appends
@@ -50,7 +49,7 @@ impl State {
         name: &str,
         bytes: impl Into<Vec<u8>>,
     ) -> Result<u64, Error> {
-        Ok(self.edit(object, name, Edit::Append(bytes.into()), None).await?.length)
+        Ok(self.edit(object, name, Edit::Append(bytes.into())).await?.length)
     }
 
     /// Like [`State::append`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -65,7 +64,7 @@ impl State {
         bytes: impl Into<Vec<u8>>,
         fence: impl Into<AnyFence>,
     ) -> Result<u64, Error> {
-        Ok(self.edit(object, name, Edit::Append(bytes.into()), Some(fence.into())).await?.length)
+        self.with_fence(fence).append(object, name, bytes).await
     }
 
     async fn edit(
@@ -73,20 +72,18 @@ impl State {
         object: i64,
         name: &str,
         edit: Edit,
-        fence: Option<AnyFence>,
     ) -> Result<proto::EditStateResponse, Error> {
         if let Edit::Append(bytes) = &edit {
             check_size(bytes)?;
         }
-        let carried = self.carry(fence).await?;
         let request = proto::EditStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
             edit: Some(edit),
-            fence: carried.fence.clone(),
+            ..Default::default()
         };
-        self.client.write_fenced(&carried, request).await
+        self.client.write(request).await
     }
 }

@@ -229,7 +229,7 @@ impl JsonObject {
 
     fn view(&self, id: &Id) -> State {
         let client = self.state.client.bound_to(id.cluster.clone());
-        State { client, fence: self.state.fence.clone(), turn_end: self.state.turn_end.clone() }
+        State { client, ..self.state.clone() }
     }
 }
 

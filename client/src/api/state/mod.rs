@@ -20,7 +20,7 @@ use holdfast_proto::v1::Reason;
 use tonic::Code;
 
 use self::turn_end::TurnEnd;
-use super::fence::{AnyFence, Carried, bad_fence};
+use super::fence::AnyFence;
 use crate::base::{Cause, Deadline, Error, Header, grouped};
 use crate::engine::{Client, numbered};
 
@@ -36,7 +36,6 @@ const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 #[derive(Debug, Clone)]
 pub struct State {
     pub(crate) client: Client,
-    pub(crate) fence: Option<proto::Fence>,
     pub(crate) turn_end: TurnEnd,
 }
 
@@ -93,18 +92,16 @@ impl Client {
     /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
-        State { client: self.clone(), fence: None, turn_end: TurnEnd::default() }
+        State { client: self.clone(), turn_end: TurnEnd::default() }
     }
 }
 
 impl State {
-    /// Returns a view whose writes of values are applied only while a claim or a lock is held. After that they are
-    /// refused as `STALE_FENCE` or `LOCK_LOST`.
-    ///
-    /// The view refuses as `BAD_REQUEST` an import, which cannot be fenced, and a call that names a different fence.
+    /// Returns a view whose writes are applied only while a claim or a lock is held. After that they are refused as
+    /// `STALE_FENCE` or `LOCK_LOST`. The fence is one more, beside [those that the writes already have](Client#fences).
     #[must_use]
     pub fn with_fence(&self, fence: impl Into<AnyFence>) -> State {
-        State { fence: Some(fence.into().0), ..self.clone() }
+        State { client: self.client.with_fence(fence), ..self.clone() }
     }
 
     /// Returns the id of an object, and creates the object if it does not exist. The same name and class
@@ -176,7 +173,7 @@ impl State {
         name: &str,
         bytes: impl Into<Vec<u8>>,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), None, None).await
+        self.set_with(object, name, bytes.into(), None).await
     }
 
     /// Overwrites a value only if the key's `mod_revision` equals `if_revision`; 0 means that the key must not exist.
@@ -190,7 +187,7 @@ impl State {
         bytes: impl Into<Vec<u8>>,
         if_revision: u64,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), Some(if_revision), None).await
+        self.set_with(object, name, bytes.into(), Some(if_revision)).await
     }
 
     /// Like [`State::set`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -205,7 +202,7 @@ impl State {
         bytes: impl Into<Vec<u8>>,
         fence: impl Into<AnyFence>,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), None, Some(fence.into())).await
+        self.with_fence(fence).set(object, name, bytes).await
     }
 
     /// Writes a value only if the key does not exist, and returns the current value.
@@ -218,7 +215,7 @@ impl State {
         name: &str,
         bytes: impl Into<Vec<u8>>,
     ) -> Result<Created, Error> {
-        self.create_with(object, name, bytes.into(), None, None).await
+        self.create_with(object, name, bytes.into(), None).await
     }
 
     /// Like [`State::create`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -232,7 +229,7 @@ impl State {
         bytes: impl Into<Vec<u8>>,
         fence: impl Into<AnyFence>,
     ) -> Result<Created, Error> {
-        self.create_with(object, name, bytes.into(), Some(fence.into()), None).await
+        self.with_fence(fence).create(object, name, bytes).await
     }
 
     /// Returns the value of a key. If the key has no value, runs `create` and writes its result. If several callers run
@@ -312,7 +309,7 @@ impl State {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn delete(&self, object: i64, name: &str) -> Result<bool, Error> {
-        self.delete_with(object, name, None).await
+        self.delete_with(object, name).await
     }
 
     /// Like [`State::delete`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -326,19 +323,7 @@ impl State {
         name: &str,
         fence: impl Into<AnyFence>,
     ) -> Result<bool, Error> {
-        self.delete_with(object, name, Some(fence.into())).await
-    }
-
-    /// Returns the fence for a write: the given one, this view's, or else the one that the program has inherited.
-    pub(crate) async fn carry(&self, given: Option<AnyFence>) -> Result<Carried, Error> {
-        let own = match (given, &self.fence) {
-            (Some(AnyFence(given)), Some(own)) if given != *own => {
-                return Err(bad_fence("a write has one fence, and this view has another"));
-            }
-            (Some(AnyFence(given)), _) => Some(given),
-            (None, own) => own.clone(),
-        };
-        self.client.carry(own, self.deadline()).await
+        self.with_fence(fence).delete(object, name).await
     }
 
     fn deadline(&self) -> Deadline {
@@ -398,10 +383,8 @@ impl State {
         name: &str,
         bytes: Vec<u8>,
         if_revision: Option<u64>,
-        fence: Option<AnyFence>,
     ) -> Result<Written, Error> {
         check_size(&bytes)?;
-        let carried = self.carry(fence).await?;
         let request = proto::SetStateRequest {
             context: None,
             namespace: self.namespace(),
@@ -409,9 +392,9 @@ impl State {
             name: name.to_owned(),
             value: bytes,
             if_revision,
-            fence: carried.fence.clone(),
+            ..Default::default()
         };
-        let response = self.client.write_fenced(&carried, request).await?;
+        let response = self.client.write(request).await?;
         let has_other_value = !response.written && response.found;
         Ok(Written {
             written: response.written,
@@ -427,21 +410,19 @@ impl State {
         object: i64,
         name: &str,
         bytes: Vec<u8>,
-        fence: Option<AnyFence>,
         token: Option<u64>,
     ) -> Result<Created, Error> {
         check_size(&bytes)?;
-        let carried = self.carry(fence).await?;
         let request = proto::CreateStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
             value: bytes.clone(),
-            fence: carried.fence.clone(),
             token,
+            ..Default::default()
         };
-        let response = self.client.write_fenced(&carried, request).await?;
+        let response = self.client.write(request).await?;
         Ok(Created {
             created: response.created,
             value: if response.created { bytes } else { response.value },
@@ -450,21 +431,15 @@ impl State {
         })
     }
 
-    async fn delete_with(
-        &self,
-        object: i64,
-        name: &str,
-        fence: Option<AnyFence>,
-    ) -> Result<bool, Error> {
-        let carried = self.carry(fence).await?;
+    async fn delete_with(&self, object: i64, name: &str) -> Result<bool, Error> {
         let request = proto::DeleteStateRequest {
             context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
-            fence: carried.fence.clone(),
+            ..Default::default()
         };
-        Ok(self.client.write_fenced(&carried, request).await?.deleted)
+        Ok(self.client.write(request).await?.deleted)
     }
 }
 
@@ -493,9 +468,9 @@ numbered! {
     GetStateManyRequest { object_id: Object }
     GetStateManyResponse { ; items }
     StateItem { mod_revision: Revision }
-    SetStateRequest { object_id: Object; fence }
+    SetStateRequest { object_id: Object }
     SetStateResponse { mod_revision: Revision }
-    CreateStateRequest { object_id: Object; fence }
+    CreateStateRequest { object_id: Object }
     CreateStateResponse { mod_revision: Revision }
     AskToCreateRequest { object_id: Object }
     AskToCreateResponse {}
@@ -503,9 +478,11 @@ numbered! {
     KeepCreatingResponse {}
     AbandonCreatingRequest { object_id: Object }
     AbandonCreatingResponse {}
-    DeleteStateRequest { object_id: Object; fence }
+    DeleteStateRequest { object_id: Object }
     DeleteStateResponse {}
-    EditStateRequest { object_id: Object; fence }
+    CommitStateRequest { ; fences }
+    CommitStateResponse {}
+    EditStateRequest { object_id: Object }
     EditStateResponse { mod_revision: Revision }
     ListObjectsRequest { after_object_id: Object }
     ListObjectsResponse { ; objects }

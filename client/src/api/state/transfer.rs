@@ -6,7 +6,6 @@
 use holdfast_proto::v1 as proto;
 
 use super::State;
-use crate::api::fence::bad_fence;
 use crate::base::{Error, Header};
 use crate::engine::{Parts, numbered};
 
@@ -82,11 +81,13 @@ impl State {
     /// - `CHANGE_SOURCE_IN_USE` if an imported change source would join a group that a master currently owns.
     /// - `OUT_OF_BOUNDS` if a limit is exceeded.
     pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
-        if self.fence.is_some() {
-            return Err(bad_fence("an import cannot be fenced"));
-        }
         let rows = rows.into_iter().map(to_wire).collect();
-        let request = proto::ImportRequest { context: None, namespace: self.namespace(), rows };
+        let request = proto::ImportRequest {
+            context: None,
+            namespace: self.namespace(),
+            rows,
+            ..Default::default()
+        };
         Ok(self.client.with_unchecked_namespace().write(request).await?.written)
     }
 }
@@ -121,9 +122,12 @@ fn to_wire(row: Row) -> proto::Row {
         Row::Object { id, name, class_name } => {
             Wire::Object(proto::ObjectItem { object_id: id, name, class_name })
         }
-        Row::Value { object, name, bytes } => {
-            Wire::State(proto::StateRow { object_id: object, name, value: bytes })
-        }
+        Row::Value { object, name, bytes } => Wire::State(proto::StateRow {
+            object_id: object,
+            name,
+            value: bytes,
+            ..Default::default()
+        }),
     };
     proto::Row { row: Some(row) }
 }
@@ -141,7 +145,7 @@ fn from_wire(row: proto::Row) -> Option<Row> {
         Wire::Object(proto::ObjectItem { object_id: id, name, class_name }) => {
             Row::Object { id, name, class_name }
         }
-        Wire::State(proto::StateRow { object_id: object, name, value: bytes }) => {
+        Wire::State(proto::StateRow { object_id: object, name, value: bytes, .. }) => {
             Row::Value { object, name, bytes }
         }
     })

@@ -112,7 +112,7 @@ impl Tokens {
         }
     }
 
-    pub(super) fn has(&self, token: u64) -> bool {
+    pub(crate) fn has(&self, token: u64) -> bool {
         locked(&self.book).given.contains_key(&token)
     }
 

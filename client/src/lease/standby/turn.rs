@@ -21,7 +21,8 @@ use tokio::time::{sleep, timeout};
 use super::candidate::{Candidate, Owned};
 use crate::api::{Fence, State, TurnEnd};
 use crate::base::{BootTime, WRITE_TIMEOUT_MAX, locked};
-use crate::engine::Client;
+use crate::engine::grants::{Grant, Kind};
+use crate::engine::{Client, ClusterId};
 use crate::lease::expiry::Loss;
 use crate::lease::stop_schedule::{TAKEN_NOTICE, margin, span};
 
@@ -31,6 +32,9 @@ const DROP_TIME: Duration = Duration::from_millis(100);
 const WAITS_MAX: Duration = Duration::from_secs(1);
 
 /// One period in which a [`Standby`](crate::Standby) owns its change source.
+///
+/// Every write that the work makes carries the turn's [fence](Client#fences), through any client. A task that the work
+/// spawns inherits nothing, and needs [`Turn::state`].
 ///
 /// Clones are cheap. One that outlives the turn keeps nothing: it is stopping, and the cluster refuses its writes.
 #[derive(Debug, Clone)]
@@ -43,6 +47,7 @@ pub struct Turn {
 /// The standby's side of a turn. Dropping it wakes all clones of the turn.
 pub(super) struct Running {
     pub(super) turn: Turn,
+    cluster: Option<ClusterId>,
     timer: JoinHandle<()>,
 }
 
@@ -127,7 +132,18 @@ impl Running {
         let fence = owned.claim.fence();
         let turn_end = TurnEnd::at(clock.clone().end_of_waits());
         let state = State { turn_end, ..client.state().with_fence(fence) };
-        Running { turn: Turn { clock, fence, state }, timer }
+        Running {
+            turn: Turn { clock, fence, state },
+            cluster: owned.lease.held.cluster.clone(),
+            timer,
+        }
+    }
+
+    /// The claim of `source`, for the writes of the work to inherit.
+    pub(super) fn grant(&self, client: &Client, source: &str) -> Grant {
+        let Fence { change_source, token } = self.turn.fence;
+        let place = (self.cluster.as_deref().unwrap_or_default().to_owned(), client.endpoints());
+        Grant::new(client, place, Kind::Claim { source: change_source }, source, token)
     }
 
     /// Returns the result of `work`, or `None` if it was cut off.

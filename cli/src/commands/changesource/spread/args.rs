@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::commands::changesource::hand_over::MOVE_WAIT_MAX;
+use crate::commands::fence::InheritArgs;
 use crate::commands::guarded::parse_wait;
 
 #[derive(Debug, Args)]
@@ -27,6 +28,8 @@ pub(crate) struct SpreadArgs {
     /// With --watch, how long a standby must have waited before it gets a source. A bare number is seconds
     #[arg(long, default_value = "30s", value_parser = parse_up_to_a_day, requires = "watch")]
     pub(super) settle: Duration,
+    #[command(flatten)]
+    pub(super) inherit: InheritArgs,
 }
 
 fn parse_stop_time(text: &str) -> Result<Duration, String> {

@@ -29,6 +29,7 @@ pub(super) async fn run(
     args: &SpreadArgs,
     output: Output,
 ) -> Outcome<Exit> {
+    let connection = &args.inherit.apply(connection)?;
     match args.watch {
         true => watch::run(connection, args, output).await,
         false => once::run(connection, args, output).await.map(|()| Exit::Done),
