@@ -39,7 +39,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 26
-      - name: Lints, both tiers of tests, and the demo
+      - name: Lints, both tiers of tests, the demo, and a newcomer's machine
         run: .ci/run
 
   arm:

@@ -23,5 +23,25 @@ need_python() {
   esac
 }
 
+need_compilers() {
+  command -v cargo >/dev/null || refuse "it needs Rust, and cargo is missing; see https://rustup.rs"
+  # Debian's gcc only recommends the files of the C library.
+  # shellcheck disable=SC2086 # CC may have several words
+  echo '#include <stdio.h>' | ${CC:-cc} -E - >/dev/null 2>&1 ||
+    refuse "it needs a C compiler with the C library's headers; on Debian: apt install gcc libc6-dev"
+}
+
+need_venv() {
+  "${PYTHON:-python3}" -c 'import ensurepip' 2>/dev/null ||
+    refuse "it needs Python with venv; on Debian: apt install python3-venv"
+}
+
+# Everything that the README lists beside the platform and Python.
+need_quick_tier() {
+  need_compilers
+  need_venv
+  command -v git >/dev/null || refuse "it needs git; on Debian: apt install git"
+}
+
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 need_nextest() { has_nextest || refuse "it needs cargo-nextest; run cargo install --locked cargo-nextest@0.9.143"; }

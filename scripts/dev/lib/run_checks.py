@@ -20,6 +20,8 @@ def main(arguments: list[str]) -> int:
             return rust.nextest(profile, selection)
         case ["cargo-test", *selection]:
             return rust.cargo_test(selection)
+        case ["built-tests", messages]:
+            return rust.built_tests(Path(messages))
         case ["summary", seconds, status]:
             lines += summary.lines(seconds, status)
         case ["parts"]:

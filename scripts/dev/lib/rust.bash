@@ -30,6 +30,12 @@ build() {
   build_programs --test it --test cluster && build_tests "${library_tests[@]}" && build_tests "${other_tests[@]}"
 }
 
+# Prints Cargo's messages about all executables of tests that run without the simulation. scripts/test --built reads them.
+list_built_tests() {
+  local json=(--quiet --message-format=json-render-diagnostics)
+  build_tests "${json[@]}" "${library_tests[@]}" && build_tests "${json[@]}" "${other_tests[@]}" --test cluster
+}
+
 cargo_test() { RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} checks cargo-test --workspace --profile "$profile" "$@"; }
 
 # run_tests ARGUMENTS...: runs the tests that the arguments and the plan select.

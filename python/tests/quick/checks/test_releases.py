@@ -1,4 +1,4 @@
-"""``.ci/run`` gets the previous release or says why it cannot, and ends with the demo."""
+"""``.ci/run`` gets the previous release or says why it cannot, and fails if a phase fails."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ STAND_INS = {
     "scripts/dev/lib/packages": "",
     "scripts/dev/lib/parallel-tests": "",
     "scripts/dev/lib/run_checks.py": "",
+    "scripts/dev/test-newcomer": 'echo "newcomer $1" && [[ $BROKEN != newcomer ]]',
     "scripts/dev/verify": "echo first build",
     "scripts/test": """
         . scripts/dev/lib/phases.bash
@@ -95,6 +96,7 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
     assert "tests: optional=true\n" in after
 
 
-def test_failed_demo_fails_the_run(source):
-    said = source.run(".ci/run", code=1, BROKEN="demo")
-    assert re.search(r"tests: .*holdfast demo", said, re.DOTALL)
+@pytest.mark.parametrize("phase", ["demo", "newcomer"])
+def test_failed_last_phase_fails_the_run(source, phase):
+    said = source.run(".ci/run", code=1, BROKEN=phase, CI="true")
+    assert re.search(r"tests: .*holdfast demo.*newcomer --built", said, re.DOTALL)

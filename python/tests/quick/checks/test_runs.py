@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 
 from tests.support.checkout import ROOT
@@ -23,6 +24,34 @@ def test_cargo_test_fails_if_its_filter_matches_nothing(checkout):
     assert "no tests to run" in checkout.checks("cargo-test", "--lib", "racse", code=1)
     checkout.checks("cargo-test", "--lib", "races")
     assert "ok: 1 passed" in checkout.checks("summary", "1", "0")
+
+
+def test_built_tests_run_in_their_crates_and_leave_out_the_system_tier(checkout):
+    def listing(*names):
+        checkout.write({"built": "".join(json.dumps(artifact(one)) + "\n" for one in names)})
+        return "built-tests", "built"
+
+    def artifact(name):
+        return {
+            "executable": str(checkout.root / name),
+            "profile": {"test": name != "holdfast"},
+            "target": {"name": name},
+            "manifest_path": str(checkout.root / "run/Cargo.toml"),
+        }
+
+    programs = {
+        "cluster": 'echo "test $1${PWD##*/} ... ok"; echo test result: ok. 1 passed',
+        "empty": "echo test result: ok. 0 passed",
+        "it": "echo test broken ... FAILED; exit 101",
+        "holdfast": "exit 2",
+    }
+    for name, text in programs.items():
+        checkout.write({name: f"#!/bin/sh\n{text}\n"})
+        (checkout.root / name).chmod(0o755)
+    assert "no tests to run" in checkout.checks(*listing("holdfast"), code=1)
+    assert "test quick::run ... ok" in checkout.checks(*listing("it", "cluster"), code=1)
+    assert "FAILED: 1 passed, 1 failed" in checkout.checks("summary", "1", "1")
+    checkout.checks(*listing("holdfast", "empty", "cluster"))
 
 
 def test_last_line_says_what_was_left_out(checkout):

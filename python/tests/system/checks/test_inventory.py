@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import sys
@@ -107,6 +108,15 @@ def test_each_test_that_did_not_run_is_named_and_fails_the_run(checkout):
         "unit holdfast-machine::it other::small",
     }
     assert "FAILED: 10 passed, 0 failed, 0 skipped, 2 left out, 6 not run in" in said
+
+
+def test_a_newcomer_gets_each_executable_without_another_build(checkout):
+    checkout.write({"cluster-tests/tests/main.rs": f"mod quick {{\n{RUST}}}\nmod system;\n"})
+    script = "target=target && . scripts/dev/lib/rust.bash && build && list_built_tests >built"
+    checkout.run("bash", "-c", script)
+    assert all(json.loads(one).get("fresh", True) for one in checkout.read("built").splitlines())
+    said = checkout.checks("built-tests", "built", HOLDFAST_RUN=str(checkout.root / "run"))
+    assert sorted(re.findall(r"test (\S+) \.\.\. ok", said)) == ["quick::small", *["small"] * 3]
 
 
 def test_a_part_runs_its_own_tests_and_no_others(checkout):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import subprocess
@@ -34,14 +35,34 @@ def nextest(profile: str, arguments: list[str]) -> int:
 
 def cargo_test(arguments: list[str]) -> int:
     """Runs tests without nextest: doctests, and tests that share a process. Records no times."""
-    command, count = ["cargo", "test", "--no-fail-fast", *arguments], 0
+    kind = "doc" if "--doc" in arguments else "rust"
+    return _run(["cargo", "test", "--no-fail-fast", *arguments], kind)
+
+
+def built_tests(messages: Path) -> int:
+    """Runs the quick tier of the executables that Cargo's JSON messages name, without Cargo."""
+    artifacts = map(json.loads, messages.read_text("utf-8").splitlines())
+    codes = []
+    for one in artifacts:
+        if one.get("executable") and one["profile"]["test"]:
+            tier = ["quick::"] if one["target"]["name"] == "cluster" else []
+            with contextlib.chdir(Path(one["manifest_path"]).parent):
+                print(f"Running {one['executable']}", flush=True)
+                codes.append(_run([one["executable"], *tier], "rust", may_be_empty=not tier))
+    if not codes:
+        sys.exit("error: no tests to run")
+    return int(any(codes))
+
+
+def _run(command: list[str], kind: str, *, may_be_empty: bool = False) -> int:
+    count = 0
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace") as tests:
         for line in tests.stdout or ():
             print(line, end="", flush=True)
             count += bool(re.match(r"test result: ok\. [1-9]", line))
             if ended := re.match(r"test (.+?)(?: - should panic)? \.\.\. (ok|FAILED)$", line):
-                test = f"{'doc' if '--doc' in arguments else 'rust'} {ended[1]}"
+                test = f"{kind} {ended[1]}"
                 runs.record("results", [Result(test, "passed" if ended[2] == "ok" else "failed")])
-    if not (count or tests.returncode):
+    if not (count or tests.returncode or may_be_empty):
         sys.exit("error: no tests to run")
     return tests.returncode
