@@ -30,6 +30,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      # Its llvm-profdata always matches the compiler.
+      - run: rustup component add llvm-tools
       - run: scripts/release target/files
       - name: Check that the packaged program has the tag's version, and works
         run: |

@@ -22,17 +22,21 @@ CC
   chmod +x "$1/cc"
 }
 
-# need_profdata DIRECTORY: sets $profdata to $LLVM_PROFDATA, or else to an llvm-profdata below the directory.
+# need_profdata DIRECTORY: sets $profdata to $LLVM_PROFDATA, or to that of rustup's component llvm-tools,
+# or else to one below the directory.
 # The format of the counts changes with LLVM's major version, so that version must be rustc's.
 need_profdata() {
   llvm=$("${RUSTC:-rustc}" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
   [ -n "$llvm" ] || refuse "rustc -vV names no version of LLVM"
-  profdata=${LLVM_PROFDATA:-$1/llvm-$llvm/bin/llvm-profdata}
-  remedy="set LLVM_PROFDATA to an llvm-profdata of LLVM $llvm, or pass --no-pgo"
-  if [ -z "${LLVM_PROFDATA:-}" ] && [ ! -e "$1/llvm-$llvm/complete" ]; then
-    fetch "$1/llvm-$llvm" "llvm-tools=$llvm" || refuse "cannot fetch llvm-tools $llvm; $remedy"
-    touch "$1/llvm-$llvm/complete"
+  profdata=${LLVM_PROFDATA:-$("${RUSTC:-rustc}" --print target-libdir)/../bin/llvm-profdata}
+  remedy="run rustup component add llvm-tools, set LLVM_PROFDATA to an llvm-profdata of LLVM $llvm, or pass --no-pgo"
+  if [ -z "${LLVM_PROFDATA:-}" ] && [ ! -x "$profdata" ]; then
+    profdata=$1/llvm-$llvm/bin/llvm-profdata
+    if [ ! -e "$1/llvm-$llvm/complete" ]; then
+      fetch "$1/llvm-$llvm" "llvm-tools=$llvm" || refuse "cannot fetch llvm-tools $llvm; $remedy"
+      touch "$1/llvm-$llvm/complete"
+    fi
+    remedy="remove $1/llvm-$llvm to fetch it again, $remedy"
   fi
-  "$profdata" --version | grep -q "LLVM version $llvm\." ||
-    refuse "$profdata does not work; remove $1/llvm-$llvm to fetch it again, $remedy"
+  "$profdata" --version | grep -q "LLVM version $llvm\." || refuse "$profdata does not work; $remedy"
 }
