@@ -44,7 +44,7 @@ class Reason(str, enum.Enum):
 
     __str__ = str.__str__
 '''
-UNUSED = ("backups", "seeds", "trust")
+UNUSED = ("backups", "seeds", "strict", "trust")
 """The definitions that no Python code calls. Each would lengthen every program's start."""
 KINDS = {(False, False): "Call", (False, True): "StreamCall", (True, True): "ExchangeCall"}
 """By whether the request, and whether the response, is a stream."""

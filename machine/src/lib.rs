@@ -9,7 +9,8 @@
 //! A request carries its session id, so that a retry finds the stored result of the first attempt ([`sessions`]). Each
 //! kind of request is implemented by a module called a *connector*: [`values`] (object state) with [`creators`] (who
 //! may create a value), [`masters`] (masters and their leases), [`changesources`] (who owns a change source),
-//! [`locks`], [`objects`] (stored objects), [`stm`] (variables that transactions share) and [`removal`].
+//! [`commits`] (several values at once), [`locks`], [`objects`] (stored objects), [`stm`] (variables that transactions
+//! share) and [`removal`].
 //!
 //! # Invariants
 //!
@@ -50,7 +51,7 @@ pub use apply::connectors::{Command, Event, Reply};
 pub use apply::entry::{Entry, Origin, Request, Response};
 pub use apply::machine::{Applied, Payload};
 pub use apply::successor::Succession;
-pub use apply::{import, inspect, sessions};
+pub use apply::{fences, import, inspect, sessions};
 pub use base::chunks::{BodyChange, Hash};
 pub use base::encoding::CodecError;
 pub use base::fault::Fault;

@@ -1,7 +1,10 @@
 //! The tests of the state machine, in one executable.
 
 mod claim_limits;
+mod commit_limits;
 mod creator_limits;
+mod fence_limits;
+mod lifetime_limits;
 mod lock_limits;
 mod released;
 mod removal;

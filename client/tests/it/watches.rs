@@ -57,8 +57,12 @@ async fn impatiently<T>(mut next: impl AsyncFnMut() -> T) -> T {
 /// A page that was read at `revision`, whose keys were written then.
 fn page(revision: u64, names: &[&str], more: bool) -> Action {
     let header = Some(v1::ResponseHeader { revision, ..Default::default() });
-    let item =
-        |name: &&str| v1::StateItem { name: (*name).into(), value: vec![], mod_revision: revision };
+    let item = |name: &&str| v1::StateItem {
+        name: (*name).into(),
+        value: vec![],
+        mod_revision: revision,
+        ..Default::default()
+    };
     let items = names.iter().map(item).collect();
     Action::Reply(v1::ListStateResponse { header, items, more }.encode_to_vec())
 }

@@ -238,7 +238,14 @@ impl Raw {
         writes: Vec<v1::VariableWrite>,
     ) -> Answer<v1::CommitResponse> {
         let namespace = self.namespace.clone();
-        let request = v1::CommitRequest { context, namespace, comparisons, writes, fence: None };
+        let request = v1::CommitRequest {
+            context,
+            namespace,
+            comparisons,
+            writes,
+            fence: None,
+            ..Default::default()
+        };
         Ok(self.stm.commit(request).await?.into_inner())
     }
 

@@ -31,16 +31,22 @@
 //! and costs an entry only when a client races with itself.
 //!
 //! Admission may be reading an outdated state, so only apply refuses a comparison with a future version.
+//!
+//! # Commits of values
+//!
+//! These are answered in the same two cases. They name their objects, so their keys cannot be matched with those of
+//! pending writes. Instead, such a commit goes through the log unless its caller has the answers to all earlier writes
+//! of its session. And while it is pending, so does every other write of that session.
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
-use crate::apply::sessions;
 use crate::apply::sessions::Lookup;
+use crate::apply::{fences, sessions};
 use crate::base::fault::Stop;
 use crate::base::operation::Operation as _;
 use crate::base::refusal::Refusal;
 use crate::base::rows::State;
-use crate::connectors::{fenced, keyed, trust};
+use crate::connectors::{fenced, keyed, trust, values};
 
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,10 +76,7 @@ impl State {
         {
             return Admission::Refuse(refusal);
         }
-        if let Command::State(command)
-        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) =
-            &mut request.command
-        {
+        if let Some(command) = racing_write(&mut request.command) {
             command.note(self.header().revision);
         }
         match self.foresee(request) {
@@ -120,7 +123,9 @@ impl State {
             Lookup::Refused(_) => return Ok(Admission::Propose),
         }
         let is_removed = request.command.check_namespace(view).is_err();
-        if origin.resent || session.is_aging(view.clock_ms) || is_removed {
+        let may_overtake = origin.first_incomplete < origin.seq
+            && matches!(request.command.data(), Some(fences::Data::Commit(_)));
+        if origin.resent || session.is_aging(view.clock_ms) || is_removed || may_overtake {
             return Ok(Admission::Propose);
         }
         let reply = match request.command.known(view, self.context(origin.session)) {
@@ -134,5 +139,40 @@ impl State {
             None => Admission::Propose,
             Some(reply) => Admission::Answer(respond(reply)),
         })
+    }
+}
+
+/// The write in `command` for which the first writer wins, if there is one.
+fn racing_write(command: &mut Command) -> Option<&mut values::Command> {
+    match command {
+        Command::State(command) => Some(command),
+        Command::Fenced(command) => match &mut command.write {
+            fenced::Write::State(command) => Some(command),
+            fenced::Write::Stm(_) => None,
+        },
+        Command::Fences(command) => match &mut command.write {
+            fences::Write::State(command) => Some(command),
+            fences::Write::Stm(_)
+            | fences::Write::Removal(_)
+            | fences::Write::Import(_)
+            | fences::Write::Objects(_)
+            | fences::Write::Commit(_) => None,
+        },
+        Command::Session(_)
+        | Command::Masters(_)
+        | Command::ChangeSources(_)
+        | Command::Creators(_)
+        | Command::Import(_)
+        | Command::Objects(_)
+        | Command::Stm(_)
+        | Command::Level(_)
+        | Command::Locks(_)
+        | Command::Backups(_)
+        | Command::Trust(_)
+        | Command::Keyed(_)
+        | Command::Removal(_)
+        | Command::Moves(_)
+        | Command::Claimed(_)
+        | Command::Commit(_) => None,
     }
 }

@@ -13,6 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::apply::fences::{self, Data};
 use crate::apply::{import, sessions};
 use crate::base::fault::{Fault, Stop};
 use crate::base::operation::{Context, Operation};
@@ -22,7 +23,7 @@ use crate::base::table::{Described, Txn, View};
 use crate::base::{level, removing};
 use crate::connectors::ownership::{changesources, locks, masters, moves};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{backups, claimed, fenced, keyed, objects, removal, stm, trust};
+use crate::connectors::{backups, claimed, commits, fenced, keyed, objects, removal, stm, trust};
 
 connectors! {
     /// Sessions.
@@ -59,9 +60,78 @@ connectors! {
     15 Moves(moves), keeps rows, reports Move;
     /// Commits that take effect only while the caller still owns a given change source.
     16 Claimed(claimed);
+    /// Writes that take effect only while all of the caller's grants hold.
+    17 Fences(fences);
+    /// Commits of several values.
+    18 Commit(commits);
+}
+
+impl From<fences::Write> for Command {
+    /// The write without fences.
+    fn from(write: fences::Write) -> Command {
+        match write {
+            fences::Write::State(command) => Command::State(command),
+            fences::Write::Stm(command) => Command::Stm(command),
+            fences::Write::Removal(command) => Command::Removal(command),
+            fences::Write::Import(command) => Command::Import(command),
+            fences::Write::Objects(command) => Command::Objects(command),
+            fences::Write::Commit(command) => Command::Commit(command),
+        }
+    }
+}
+
+impl Reply {
+    /// The reply that the write would have got without its fences.
+    #[must_use]
+    pub fn unfenced(self) -> Reply {
+        if let Reply::Fences(reply) = self {
+            match reply {
+                fences::Reply::State(reply) => Reply::State(reply),
+                fences::Reply::Stm(reply) => Reply::Stm(reply),
+                fences::Reply::Removal(reply) => Reply::Removal(reply),
+                fences::Reply::Import(reply) => Reply::Import(reply),
+                fences::Reply::Objects(reply) => Reply::Objects(reply),
+                fences::Reply::Commit(reply) => Reply::Commit(reply),
+            }
+        } else if let Reply::Fenced(fenced::Reply::State(reply)) = self {
+            Reply::State(reply)
+        } else if let Reply::Fenced(fenced::Reply::Stm(reply)) | Reply::Claimed(reply) = self {
+            Reply::Stm(reply)
+        } else {
+            self
+        }
+    }
 }
 
 impl Command {
+    /// The write to a namespace's data that the command makes in a session, with or without fences.
+    pub fn data(&self) -> Option<Data<'_>> {
+        match self {
+            Command::State(command)
+            | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) => {
+                Some(Data::State(command))
+            }
+            Command::Stm(commit)
+            | Command::Fenced(fenced::Command { write: fenced::Write::Stm(commit), .. })
+            | Command::Claimed(claimed::Command { commit, .. }) => Some(Data::Stm(commit)),
+            Command::Removal(command) => Some(Data::Removal(command)),
+            Command::Import(command) => Some(Data::Import(command)),
+            Command::Objects(command) => Some(Data::Objects(command)),
+            Command::Commit(command) => Some(Data::Commit(command)),
+            Command::Fences(command) => Some(command.write.data()),
+            Command::Session(_)
+            | Command::Masters(_)
+            | Command::ChangeSources(_)
+            | Command::Creators(_)
+            | Command::Level(_)
+            | Command::Locks(_)
+            | Command::Backups(_)
+            | Command::Trust(_)
+            | Command::Keyed(_)
+            | Command::Moves(_) => None,
+        }
+    }
+
     /// Refuses a write to a namespace that is being removed.
     pub(crate) fn check_namespace(&self, view: View<'_>) -> Result<(), Refusal> {
         match self.written_namespace().filter(|it| removing::has(view, it, removing::WHOLE)) {
@@ -88,14 +158,17 @@ impl Command {
             Command::Import(command) => Some(&command.namespace),
             Command::Objects(command) => Some(command.namespace()),
             Command::Stm(command) => Some(&command.namespace),
+            Command::Commit(command) => Some(&command.namespace),
             Command::Claimed(command) => Some(&command.commit.namespace),
+            Command::Fences(command) => Some(command.write.data().namespace()),
             Command::Locks(command) => {
                 matches!(command, locks::Command::OpenLease { .. }).then(|| command.namespace())
             }
             Command::Keyed(command) => match &command.write {
-                keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
-                    Some(&value.namespace)
-                }
+                keyed::Write::Value(value)
+                | keyed::Write::Claimed { value, .. }
+                | keyed::Write::Expiring { value, .. } => Some(&value.namespace),
+                keyed::Write::Commit(keyed) => Some(&keyed.commit.namespace),
                 keyed::Write::Lock(lock) => {
                     matches!(lock.write, keyed::LockWrite::Take { .. }).then_some(&lock.namespace)
                 }
@@ -253,14 +326,20 @@ macro_rules! connectors {
         }
 
         impl Change {
-            /// Returns whether watches report this change as an event. Does not decode the value.
+            /// Returns whether watches report this change as an event. Does not decode the key.
             pub fn is_event(&self) -> bool {
+                if values::is_renewal(self) {
+                    return false;
+                }
                 false $($(|| connectors!($event in $module)(&self.key))?)*
                     || removal::event(&self.key, self.value.as_deref()).is_some()
             }
 
             /// The event for this change; `None` for bookkeeping rows (sessions, indexes, counters, deadlines).
             pub fn event(&self) -> Result<Option<Event>, Fault> {
+                if values::is_renewal(self) {
+                    return Ok(None);
+                }
                 $($(if let Some(event) = $module::event(&self.key, self.value.as_deref()) {
                     return Ok(Some(Event::$event(event?)));
                 })?)*

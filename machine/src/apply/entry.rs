@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::apply::connectors::{Command, Reply};
+use crate::apply::fences;
 use crate::base::encoding::{self, CodecError};
 use crate::base::limits::{DECODE_BYTES_MAX, OUTCOME_BYTES_MAX};
 use crate::base::operation::Operation as _;
@@ -159,13 +160,19 @@ impl Response {
     pub fn has_lost(&self) -> bool {
         let Ok(reply) = &self.outcome else { return false };
         match reply {
-            Reply::State(reply) | Reply::Fenced(fenced::Reply::State(reply)) => {
+            Reply::State(reply)
+            | Reply::Fenced(fenced::Reply::State(reply))
+            | Reply::Fences(fences::Reply::State(reply)) => {
                 matches!(reply, values::Reply::Written { written: false, .. })
             }
             Reply::Stm(reply)
             | Reply::Fenced(fenced::Reply::Stm(reply))
+            | Reply::Fences(fences::Reply::Stm(reply))
             | Reply::Claimed(reply) => {
                 matches!(reply, stm::Reply::Conflict { .. })
+            }
+            Reply::Commit(reply) | Reply::Fences(fences::Reply::Commit(reply)) => {
+                !reply.failed.is_empty()
             }
             Reply::Session(_)
             | Reply::Masters(_)
@@ -179,6 +186,9 @@ impl Response {
             | Reply::Trust(_)
             | Reply::Keyed(_)
             | Reply::Removal(_)
+            | Reply::Fences(
+                fences::Reply::Removal(_) | fences::Reply::Import(_) | fences::Reply::Objects(_),
+            )
             | Reply::Moves(_) => false,
         }
     }

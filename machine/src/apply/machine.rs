@@ -9,16 +9,20 @@
 //! 2. It ends expired leases (at most [`LEASES_ENDED_PER_ENTRY_MAX`]), and frees their claims.
 //! 3. It ends expired rights to create a value (about [`CREATORS_EXPIRED_PER_ENTRY_MAX`]).
 //! 4. It removes expired sessions, and the leftover rows of uploads (about [`LEFT_ROWS_PER_ENTRY_MAX`]).
-//! 5. It runs its requests in order. A tick has none, and continues removals instead (about
+//! 5. It grants freed resources, and deletes expired values (at most [`VALUES_EXPIRED_PER_ENTRY_MAX`], or in a tick
+//!    [`VALUES_EXPIRED_PER_TICK_MAX`]).
+//! 6. It runs its requests in order. A tick has none, and continues removals instead (about
 //!    [`REMOVED_ROWS_PER_TICK_MAX`] rows).
+//! 7. It deletes up to two more expired values for each lifetime that the requests added, so that expiry keeps up with
+//!    any rate of writes.
 //!
 //! The limit in item 2 can leave an expired lease in the state. If a request touches such a lease, the lease is ended
 //! first. If a request touches objects of a committed upload, those objects are first *settled*: their uploaded rows
 //! replace the older rows. After a claim ends, a limited number of freed change sources are granted to their waiters.
 //!
-//! Each of the following is a separate step: a grant, the end of a lease, a request, and the work that an entry does to
-//! settle one upload. A step is atomic, and raises the revision by one if the step changed rows. Session bookkeeping
-//! and a new feature level do not raise the revision.
+//! Each of the following is a separate step: a grant, the end of a lease, the expiry of a value, a request, and the work
+//! that an entry does to settle one upload. A step is atomic, and raises the revision by one if the step changed rows.
+//! Session bookkeeping and a new feature level do not raise the revision.
 //!
 //! # Invariants
 //!
@@ -26,6 +30,7 @@
 
 use crate::apply::connectors::{Command, QUEUES, Reply};
 use crate::apply::entry::{Entry, Origin, Request, Response};
+use crate::apply::fences::Data;
 use crate::apply::sessions;
 use crate::apply::sessions::Lookup;
 use crate::base::chunks::BodyChange;
@@ -33,7 +38,8 @@ use crate::base::fault::{Fault, Stop};
 use crate::base::header::LogPosition;
 use crate::base::limits::{
     CREATORS_EXPIRED_PER_ENTRY_MAX, GRANTS_PER_ENTRY_MAX, LEASES_ENDED_PER_ENTRY_MAX,
-    LEFT_ROWS_PER_ENTRY_MAX, REMOVED_ROWS_PER_TICK_MAX,
+    LEFT_ROWS_PER_ENTRY_MAX, REMOVED_ROW_BYTES, REMOVED_ROWS_PER_TICK_MAX,
+    VALUES_EXPIRED_PER_ENTRY_MAX, VALUES_EXPIRED_PER_TICK_MAX,
 };
 use crate::base::operation::{Context, Operation as _};
 #[cfg(feature = "plant")]
@@ -44,7 +50,7 @@ use crate::base::{level, removing};
 use crate::connectors::keyed::{self, keys};
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
-use crate::connectors::values::creators;
+use crate::connectors::values::{creators, lifetimes};
 use crate::connectors::{removal, trust};
 
 /// What an entry carries.
@@ -71,15 +77,20 @@ pub struct Applied {
 
 impl State {
     /// The next cluster time at which something may expire: a lease, a right to create, a session, an idempotency key,
-    /// an upload or the last invitation. The leader proposes a tick at that time.
+    /// an upload, a value or the last invitation. The leader proposes a tick at that time.
     ///
     /// If earlier entries left work undone, returns a time that is already due. Such work is an expired item to remove,
     /// a freed change source to grant, a committed upload to move into place, or an unfinished removal.
     pub fn next_deadline_ms(&self) -> Option<u64> {
+        let removal = removal::has_work(self).then_some(0);
+        let deadlines = [removal, lifetimes::next_expiry_ms(self), self.next_urgent_deadline_ms()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Like [`State::next_deadline_ms`], without the work that may wait for a busy store: removals and expired values.
+    pub fn next_urgent_deadline_ms(&self) -> Option<u64> {
         // If a row is unreadable, a tick is due immediately, so that applying the tick reports the fault.
-        if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false))
-            || removal::has_work(self)
-        {
+        if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
             return Some(0);
         }
         let lease = leases::first_deadline(self.view()).unwrap_or(Some((0, 0)));
@@ -175,12 +186,22 @@ impl State {
         }
         let mut grants = GRANTS_PER_ENTRY_MAX;
         self.serve_freed(entry.wall_ms, &mut grants, made)?;
+        let values = match entry.requests.is_empty() {
+            true => VALUES_EXPIRED_PER_TICK_MAX,
+            false => VALUES_EXPIRED_PER_ENTRY_MAX,
+        };
+        lifetimes::expire(self, values, entry.wall_ms, made)?;
+        let (expiring, bytes) = (lifetimes::count(self.view()), self.bytes());
         for request in &entry.requests {
             let response = self.apply_request(entry.wall_ms, request, made)?;
             responses.push(response);
             self.serve_freed(entry.wall_ms, &mut grants, made)?;
         }
-        Ok(())
+        let added = match lifetimes::count(self.view()).saturating_sub(expiring) {
+            0 => return Ok(()),
+            added => added + self.bytes().saturating_sub(bytes) / REMOVED_ROW_BYTES,
+        };
+        lifetimes::expire(self, 2 * added, entry.wall_ms, made)
     }
 
     /// Grants freed resources to the leases that wait for them, up to a limit.
@@ -247,7 +268,7 @@ impl State {
         let response = self.run(wall_ms, 0, request, made)?;
         let (revision, other) = (response.revision, "another connector's reply at revision");
         let outcome = match &response.outcome {
-            Ok(Reply::Keyed(reply)) => Ok(reply.outcome),
+            Ok(Reply::Keyed(reply)) => Ok(reply.outcome.clone()),
             Ok(_) => return Err(Fault::Contradiction { what: other, id: revision }),
             Err(refusal) => Err(refusal.clone()),
         };
@@ -277,7 +298,7 @@ impl State {
         while request.command.is_awaited(self.view())? {
             self.unrefused_step(wall_ms, Kind::Write, made, |txn| request.command.serve(txn))?;
         }
-        if let Command::Objects(command) = &request.command {
+        if let Some(Data::Objects(command)) = request.command.data() {
             for (upload, ids) in objects::unsettled_in_the_way(self.view(), command)?.values() {
                 self.unrefused_step(wall_ms, Kind::Write, made, |txn| {
                     uploads::settle(txn, *upload, ids)

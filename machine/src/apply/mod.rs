@@ -3,6 +3,7 @@
 pub(crate) mod admit;
 pub(crate) mod connectors;
 pub(crate) mod entry;
+pub mod fences;
 pub(crate) mod growth;
 pub mod import;
 pub mod inspect;

@@ -8,12 +8,14 @@
 //!
 //! # What it leaves out
 //!
-//! Sessions, idempotency keys, deadlines, credentials and the chunks of open uploads belong to no namespace.
+//! Sessions, idempotency keys, credentials, the chunks of open uploads and all deadlines but those of values belong to
+//! no namespace.
 
 use std::collections::BTreeMap;
 
 use crate::apply::connectors::Command;
 use crate::apply::entry::Request;
+use crate::apply::fences::Data;
 use crate::base::Bytes;
 use crate::base::encoding::DecodeKey;
 use crate::base::fault::Fault;
@@ -23,7 +25,7 @@ use crate::base::table::View;
 use crate::base::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
 use crate::connectors::objects::stored;
 use crate::connectors::ownership::leases;
-use crate::connectors::{fenced, keyed, values};
+use crate::connectors::{commits, keyed, values};
 
 /// The prefix of the rows that give each object its class.
 const OBJECT: u8 = 0x20;
@@ -64,28 +66,40 @@ impl State {
         if let Command::Keyed(command) = &request.command {
             return match &command.write {
                 keyed::Write::Lock(lock) => Some((Purpose::Locks, lock.namespace.as_str())),
-                keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
-                    coordinates(&value.class_name)
-                        .then_some((Purpose::Coordination, value.namespace.as_str()))
-                }
+                keyed::Write::Commit(keyed) => self.purpose_of_commit(&keyed.commit),
+                keyed::Write::Value(value)
+                | keyed::Write::Claimed { value, .. }
+                | keyed::Write::Expiring { value, .. } => coordinates(&value.class_name)
+                    .then_some((Purpose::Coordination, value.namespace.as_str())),
             };
         }
-        let (Command::State(command)
-        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. })) =
-            &request.command
-        else {
-            return None;
+        let command = match request.command.data()? {
+            Data::State(command) => command,
+            Data::Commit(commit) => return self.purpose_of_commit(commit),
+            Data::Stm(_) | Data::Removal(_) | Data::Import(_) | Data::Objects(_) => return None,
         };
         let is_coordination = match command {
             values::Command::GetObjectId { class_name, .. } => coordinates(class_name),
             values::Command::Set { namespace, object, .. }
             | values::Command::Create { namespace, object, .. }
-            | values::Command::Edit { namespace, object, .. } => {
+            | values::Command::Edit { namespace, object, .. }
+            | values::Command::Expiring { namespace, object, .. } => {
                 object_coordinates(self.view(), namespace, *object)
             }
             values::Command::Delete { .. } => false,
         };
         is_coordination.then_some((Purpose::Coordination, command.namespace()))
+    }
+
+    /// A commit draws on the reserve only if each of its puts would, so that no other value gets in beside one.
+    fn purpose_of_commit<'a>(&self, commit: &'a commits::Command) -> Option<(Purpose, &'a str)> {
+        let (namespace, mut objects) = (commit.namespace.as_str(), commit.put_objects().peekable());
+        objects.peek()?;
+        let is_coordination = objects.all(|object| match object {
+            commits::Object::Named { class_name, .. } => coordinates(class_name),
+            commits::Object::Id(id) => object_coordinates(self.view(), namespace, *id),
+        });
+        is_coordination.then_some((Purpose::Coordination, namespace))
     }
 
     /// Computes the usage from all rows.
@@ -140,6 +154,8 @@ fn object_coordinates(view: View<'_>, namespace: &str, object: i64) -> bool {
 enum Start {
     Namespace,
     ObjectId,
+    /// A deadline, and then as `ObjectId`.
+    Deadline,
     ObjectName,
     Lease,
 }
@@ -151,6 +167,7 @@ fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
         OBJECT => (Content::Objects, Start::ObjectId, 1),
         0x21 => (Content::Objects, Start::ObjectName, 0),
         0x22 => (Content::Values, Start::ObjectId, 1),
+        0x26 => (Content::Values, Start::Deadline, 0),
         0x30 => (Content::Masters, Start::Namespace, 1),
         0x31 => (Content::Masters, Start::Namespace, 0),
         0x40 => (Content::ChangeSources, Start::Namespace, 1),
@@ -195,10 +212,10 @@ impl<'a> Meter<'a> {
         }
         let owner = match start {
             Start::Namespace => leading::<String>(key).map(|namespace| (namespace, false)),
-            Start::ObjectId => leading::<(String, i64)>(key).map(|(namespace, object)| {
-                let coordinates = self.coordinates(&namespace, object);
-                (namespace, coordinates)
-            }),
+            Start::ObjectId => leading(key).map(|(namespace, id)| self.of_object(namespace, id)),
+            Start::Deadline => {
+                leading::<(u64, _, _)>(key).map(|(_, namespace, id)| self.of_object(namespace, id))
+            }
             Start::ObjectName => leading::<(String, String, String)>(key)
                 .map(|(namespace, _, class_name)| (namespace, coordinates(&class_name))),
             Start::Lease => {
@@ -216,16 +233,17 @@ impl<'a> Meter<'a> {
         }
     }
 
-    fn coordinates(&mut self, namespace: &str, object: i64) -> bool {
+    /// The namespace of an object's rows, and whether the object coordinates.
+    fn of_object(&mut self, namespace: String, object: i64) -> (String, bool) {
         if let Some((known, id, coordinates)) = &self.last
-            && (known.as_str(), *id) == (namespace, object)
+            && (known, *id) == (&namespace, object)
         {
-            return *coordinates;
+            return (namespace, *coordinates);
         }
-        let class = self.owner(|view| values::class_of(view, namespace, object));
+        let class = self.owner(|view| values::class_of(view, &namespace, object));
         let coordinates = class.is_some_and(|class| coordinates(&class));
-        self.last = Some((namespace.to_owned(), object, coordinates));
-        coordinates
+        self.last = Some((namespace.clone(), object, coordinates));
+        (namespace, coordinates)
     }
 }
 
@@ -242,6 +260,7 @@ mod tests {
     use crate::base::header::LogPosition;
     use crate::base::level;
     use crate::locks::{Requester, Slots, Want};
+    use crate::{fenced, fences};
 
     struct Site(State);
 
@@ -311,7 +330,10 @@ mod tests {
             let write = values::Command::Edit { namespace, object, name, edit, fence: None };
             let fenced = fenced::Write::State(write.clone());
             let fenced = fenced::Command { lock: "lock".to_owned(), token: 1, write: fenced };
-            for command in [Command::State(write), Command::Fenced(fenced)] {
+            let listed =
+                fences::Command { fences: vec![], write: fences::Write::State(write.clone()) };
+            for command in [Command::State(write), Command::Fenced(fenced), Command::Fences(listed)]
+            {
                 let request = Request { origin: None, command };
                 assert_eq!(site.0.purpose(&request), expected, "{class_name}");
             }

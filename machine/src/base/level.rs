@@ -18,6 +18,7 @@
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
 //! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
 //! | 6 | planned [`moves`](crate::moves) of change sources; [commits](crate::claimed) and keyed writes under a claim |
+//! | 7 | lists of [`fences`](crate::fences), and the memory of lost locks; lifetimes of values; [`commits`](crate::commits) of several values |
 //!
 //! # Invariants
 //!
@@ -57,10 +58,16 @@ pub const REMOVAL: u32 = 5;
 pub const MOVES: u32 = 6;
 /// The first level at which a commit or a keyed write can carry the fence of a claim.
 pub const CLAIM_FENCES: u32 = 6;
+/// The first level at which a write can carry a list of [`fences`](crate::fences), and lost locks are remembered.
+pub const FENCE_LISTS: u32 = 7;
+/// The first level at which a value can have a lifetime.
+pub const LIFETIMES: u32 = 7;
+/// The first level at which one commit can change several values.
+pub const COMMITS: u32 = 7;
 /// The *floor*: a node refuses peers that do not support this level, and takes no writes in a state below it.
 pub const PEER_MIN: u32 = 6;
 /// The highest level that this build can read and apply.
-pub const KNOWN: u32 = 6;
+pub const KNOWN: u32 = 7;
 
 /// A command that changes the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

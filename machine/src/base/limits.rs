@@ -11,6 +11,15 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// state. Even with the longest name, a reply that has a value of this size stays below [`OUTCOME_BYTES_MAX`].
 pub const REPLY_VALUE_BYTES_MAX: usize = 2048;
 
+/// Shortest lifetime of a value, in milliseconds. An expiry may come this much after its deadline.
+pub const LIFETIME_MS_MIN: u64 = 1000;
+/// Longest lifetime of a value, in milliseconds: ten years with their leap days. A longer one is a mistake in the unit.
+pub const LIFETIME_MS_MAX: u64 = 3653 * 86_400_000;
+/// Number of values after which a tick stops deleting expired ones. With their index, they have the rows of an import.
+pub const VALUES_EXPIRED_PER_TICK_MAX: u64 = 512;
+/// The same for an entry with requests, whose callers wait for it. Each lifetime that the entry adds allows two more.
+pub const VALUES_EXPIRED_PER_ENTRY_MAX: u64 = 32;
+
 /// Shortest lease, in milliseconds. A shorter lease could lapse because of one lost packet.
 pub const LEASE_TTL_MS_MIN: u64 = 500;
 /// Longest lease, in milliseconds (24 h). A dead holder must not keep its claims for more than a day.
@@ -136,6 +145,12 @@ pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of failed comparisons listed in a reply, so that the reply stays below `OUTCOME_BYTES_MAX`.
 pub const CONFLICTS_NAMED_MAX: usize = 256;
 
+/// Maximum number of steps in a commit of values. A reply can name all of them, and stays below `OUTCOME_BYTES_MAX`.
+pub const COMMIT_STEPS_MAX: usize = 256;
+/// Maximum total size of the names and values in the steps of a commit, in bytes (8 MiB). With its fences and numeric
+/// fields, a commit of this size still fits in an entry.
+pub const COMMIT_BYTES_MAX: usize = 8 << 20;
+
 /// Maximum number of requests in one entry. Bounds the work of one apply.
 pub const REQUESTS_PER_ENTRY_MAX: usize = 256;
 /// Size at which a batch of requests is full, in bytes. Only a batch with a single request may be larger.
@@ -160,6 +175,11 @@ pub const PAGE_MAX: usize = 1000;
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of names in one read of several values.
 pub const NAMES_PER_GET_MAX: usize = 256;
+
+/// Maximum number of fences of one write: far more than scripts nest, and few enough to check for each write.
+pub const FENCES_MAX: u64 = 64;
+/// Number of lost grants of locks that the cluster remembers. Their rows take about 1.5 MiB.
+pub const LOST_GRANTS_MAX: u64 = 65_536;
 
 /// Maximum number of credentials, and also of invitations, so that a single response can list them all.
 pub const CREDENTIALS_MAX: u64 = 1024;

@@ -24,6 +24,8 @@ pub enum Plant {
     RevisionPerEntry,
     /// A lease ends when its row is removed, instead of at its deadline.
     ExpireByPresence,
+    /// A value expires half a second before its deadline.
+    ExpireEarly,
     /// Renewing an ended lease appears to succeed.
     RenewEnded,
     /// Successive claims of a change source get the same fencing token.
@@ -34,6 +36,8 @@ pub enum Plant {
     StagedIsSeen,
     /// Only a transaction's first comparison is checked.
     OnlyFirstCompared,
+    /// A commit of several values makes only its first write.
+    HalfCommitted,
     /// A lock admits one more holder than it has slots.
     OneSlotMore,
     /// A lock that has one free unit accepts a holder of any weight.
@@ -58,6 +62,8 @@ pub enum Plant {
     TimeoutsFixed,
     /// The verdict and readiness ignore how long an entry has waited for its commit.
     CommitWaitIgnored,
+    /// Only the last of a write's fences is checked.
+    OuterFencesSkipped,
     /// The wait for a commit starts again only when no entry waits, so steady writes on slow disks raise a false alarm.
     CommitWaitAddsUp,
     /// Entries wait for a new connection, although the connection for small calls works.
@@ -107,6 +113,11 @@ pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
 /// Returns the time at which an expired lease is removed. `ExpireByPresence` delays the removal past the deadline.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
+}
+
+/// Returns the time at which a value expires. `ExpireEarly` puts it before the deadline.
+pub(crate) fn expired_at(deadline_ms: u64) -> u64 {
+    if is(Plant::ExpireEarly) { deadline_ms.saturating_sub(500) } else { deadline_ms }
 }
 
 /// Returns the fencing token for a grant at `revision`. `FenceKept` rounds it down, so that grants share a token.

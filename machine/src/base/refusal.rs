@@ -297,6 +297,14 @@ refusals! {
     /// The write is to a namespace that is being removed, or imports an object that is.
     #[error("{what} is being removed; try again when it is gone")]
     BeingRemoved { what: String } => BEING_REMOVED, FailedPrecondition, Outcome;
+    /// The claim at index `nth` of a write's fences has ended.
+    #[error("token {token} no longer holds change source {changesource}; claim it again")]
+    ClaimEnded { nth: u64, changesource: i64 as changesource_id, token: u64 }
+        => STALE_FENCE, FailedPrecondition, Outcome;
+    /// The grant at index `nth` of a write's fences has ended. Unless it is `lost`, its holder has released it.
+    #[error("token {token} no longer holds lock {lock}; acquire it again")]
+    GrantEnded { nth: u64, lock: String, token: u64, lost: bool }
+        => LOCK_LOST, FailedPrecondition, Outcome;
 }
 
 /// What a refusal of one attempt implies for other attempts of the same write, whose answers may have been lost.
@@ -404,6 +412,14 @@ pub enum Field {
     Host,
     /// The label of a lock's requester.
     Label,
+    /// How many fences a write has.
+    Fences,
+    /// The lifetime of a value.
+    ExpireMs,
+    /// The steps of a commit of values.
+    Steps,
+    /// The name of an object in such a step.
+    ObjectName,
 }
 
 impl Field {
@@ -448,6 +464,10 @@ impl Field {
             Field::Weight => "weight",
             Field::Host => "requester.host",
             Field::Label => "requester.label",
+            Field::Fences => "fences",
+            Field::ExpireMs => "expire_ms",
+            Field::Steps => "steps",
+            Field::ObjectName => "object_name",
         }
     }
 }
@@ -462,6 +482,15 @@ impl std::fmt::Display for Field {
 pub(crate) fn check_value(bytes: usize) -> Result<(), Refusal> {
     let (actual, allowed) = (bytes as u64, limits::VALUE_BYTES_MAX as u64);
     if actual > allowed { Err(Refusal::ValueTooLarge { actual, allowed }) } else { Ok(()) }
+}
+
+/// Refuses a transaction or a commit that has too many keys, steps or bytes.
+pub(crate) fn check_size(field: Field, actual: usize, allowed: usize) -> Result<(), Refusal> {
+    let (actual, allowed) = (actual as u64, allowed as u64);
+    match actual > allowed {
+        true => Err(Refusal::TransactionTooLarge { field, actual, allowed }),
+        false => Ok(()),
+    }
 }
 
 /// Refuses a name that is empty or too long.

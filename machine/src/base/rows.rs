@@ -20,8 +20,9 @@ use crate::base::refusal::Refusal;
 use crate::base::table::{Touched, Txn, View};
 use crate::base::usage::{Amount, Usages};
 
-/// The prefixes of the tables of idempotency keys, which are in `connectors/keyed/keys.rs`.
-const KEY_TABLES: [u8; 3] = [0x14, 0x15, 0x16];
+/// The prefixes of the tables that have a limit apart from the quota: idempotency keys (`connectors/keyed/keys.rs`), and
+/// lost grants (`connectors/ownership/locks/lost.rs`).
+const EXEMPT_TABLES: [u8; 5] = [0x14, 0x15, 0x16, 0x79, 0x7a];
 
 /// The replicated state. A clone is a cheap snapshot that shares all rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,11 +146,11 @@ impl State {
         self.size.rows + self.size.bodies
     }
 
-    /// The part of [`State::len`] and [`State::bytes`] that counts towards the quota. Idempotency keys do not: they have
-    /// their own limit, and the key of a delete would take the space that the delete frees.
+    /// The part of [`State::len`] and [`State::bytes`] that counts towards the quota. Idempotency keys do not,
+    /// or the key of a delete would take the space that the delete frees. Nor do lost grants, which nobody can delete.
     pub fn towards_quota(&self) -> Amount {
-        let key_rows: usize = KEY_TABLES.iter().map(|table| self.rows.len_of(*table)).sum();
-        Amount { count: (self.len() - key_rows) as u64, bytes: self.bytes() - self.size.keys }
+        let exempt_rows: usize = EXEMPT_TABLES.iter().map(|table| self.rows.len_of(*table)).sum();
+        Amount { count: (self.len() - exempt_rows) as u64, bytes: self.bytes() - self.size.exempt }
     }
 
     /// The total size of the contents of stored objects, which are kept on disk and not in the rows.
@@ -260,8 +261,8 @@ impl State {
 struct Size {
     /// The size of the rows' keys and values.
     rows: u64,
-    /// The part of `rows` that is idempotency keys.
-    keys: u64,
+    /// The part of `rows` that does not count towards the quota.
+    exempt: u64,
     /// The size of the bodies that the rows refer to.
     bodies: u64,
     /// The part of `bodies` that is in large chunks.
@@ -273,15 +274,15 @@ impl Size {
         let bodies = chunks::body_bytes(key, value)?;
         let large_bodies = if bodies > SMALL_CHUNK_BYTES_MAX as u64 { bodies } else { 0 };
         let rows = (key.len() + value.len()) as u64;
-        let is_key = key.first().is_some_and(|table| KEY_TABLES.contains(table));
-        Ok(Size { rows, keys: if is_key { rows } else { 0 }, bodies, large_bodies })
+        let is_exempt = key.first().is_some_and(|table| EXEMPT_TABLES.contains(table));
+        Ok(Size { rows, exempt: if is_exempt { rows } else { 0 }, bodies, large_bodies })
     }
 }
 
 impl std::ops::AddAssign for Size {
     fn add_assign(&mut self, other: Size) {
         self.rows += other.rows;
-        self.keys += other.keys;
+        self.exempt += other.exempt;
         self.bodies += other.bodies;
         self.large_bodies += other.large_bodies;
     }
@@ -290,7 +291,7 @@ impl std::ops::AddAssign for Size {
 impl std::ops::SubAssign for Size {
     fn sub_assign(&mut self, other: Size) {
         self.rows -= other.rows;
-        self.keys -= other.keys;
+        self.exempt -= other.exempt;
         self.bodies -= other.bodies;
         self.large_bodies -= other.large_bodies;
     }

@@ -22,12 +22,12 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::Bytes;
 use crate::base::chunks::Hash;
 use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::base::fault::{Fault, spell_key};
 use crate::base::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
 use crate::base::map::Rows;
+use crate::base::{Bytes, level};
 
 /// A human-readable description of a row; `None` if the row belongs to another table.
 pub(crate) type Described = Option<Result<String, Fault>>;
@@ -40,6 +40,15 @@ pub(crate) trait Value {
     const BYTES_MAX: usize = ROW_BYTES_MAX;
     /// The Rust type in which the value is written and read. It may borrow from the row's bytes.
     type At<'a>: Serialize + Deserialize<'a> + Debug;
+
+    /// The bytes of a row. Only a value with several versions needs its own encoding.
+    fn encode(value: &Self::At<'_>) -> Result<Bytes, CodecError> {
+        encoding::encode_shared(Self::VERSION, value, Self::BYTES_MAX)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self::At<'_>, CodecError> {
+        encoding::decode(Self::VERSION, bytes, Self::BYTES_MAX)
+    }
 }
 
 impl Value for () {
@@ -80,6 +89,8 @@ pub(crate) struct Txn<'a> {
     pub(crate) revision: u64,
     /// The session of the request that this step applies; 0 if there is none.
     pub(crate) session: u64,
+    /// The feature level of the state.
+    pub(crate) level: u32,
 }
 
 /// A row that a step wrote or removed, perhaps more than once.
@@ -93,7 +104,7 @@ pub(crate) struct Touched {
 impl<'a> Txn<'a> {
     pub(crate) fn new(rows: &'a mut Rows, clock_ms: u64, wall_ms: u64, revision: u64) -> Self {
         let (touched, bodies) = (BTreeMap::new(), BTreeMap::new());
-        Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0 }
+        Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0, level: level::FIRST }
     }
 
     /// The rows, including this step's writes so far.
@@ -197,7 +208,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         value: &V::At<'_>,
     ) -> Result<(), Fault> {
         let key = self.bytes(&key);
-        let value = encoding::encode_shared(V::VERSION, value, V::BYTES_MAX)
+        let value = V::encode(value)
             .map_err(|source| Fault::UnstorableRow { key: spell_key(&key), source })?;
         txn.put(key.into(), value);
         Ok(())
@@ -209,19 +220,25 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
     }
 
     /// Removes rows whose keys begin with `leading`, and subtracts them from the budget `rows`. If some of the budget
-    /// is left, no such row is.
-    pub(crate) fn delete_within(&self, txn: &mut Txn<'_>, leading: impl EncodeKey, rows: &mut u64) {
-        let (leading, mut keys) = (self.bytes(&leading), Vec::new());
+    /// is left, no such row is. Returns the keys and values of the removed rows.
+    pub(crate) fn delete_within(
+        &self,
+        txn: &mut Txn<'_>,
+        leading: impl EncodeKey,
+        rows: &mut u64,
+    ) -> Vec<(Bytes, Bytes)> {
+        let (leading, mut removed) = (self.bytes(&leading), Vec::new());
         for (key, value) in between(txn.view(), Bound::Included(&leading), behind(&leading)) {
             if *rows == 0 {
                 break;
             }
             *rows = rows.saturating_sub(1 + value.len() as u64 / REMOVED_ROW_BYTES);
-            keys.push(Bytes::clone(key));
+            removed.push((Bytes::clone(key), Bytes::clone(value)));
         }
-        for key in keys {
-            txn.delete(&key);
+        for (key, _) in &removed {
+            txn.delete(key);
         }
+        removed
     }
 
     /// Returns, in key order, the rows whose keys begin with `leading`.
@@ -372,7 +389,7 @@ fn behind(leading: &[u8]) -> Bound<Vec<u8>> {
 }
 
 fn decode_value<'a, V: Value>(key: &[u8], value: &'a [u8]) -> Result<V::At<'a>, Fault> {
-    encoding::decode(V::VERSION, value, V::BYTES_MAX).map_err(|source| corrupt(key, source))
+    V::decode(value).map_err(|source| corrupt(key, source))
 }
 
 fn corrupt(key: &[u8], source: CodecError) -> Fault {
@@ -412,6 +429,10 @@ pub(crate) enum Counter {
     FirstRevision = 10,
     /// 1 once an object, a change source, a master or a namespace has been removed.
     HasRemoved = 11,
+    /// How many grants of locks were ever lost.
+    LostGrants = 12,
+    /// The milliseconds by which restores have advanced the cluster clock. They do not count for lifetimes.
+    SkippedMs = 13,
 }
 
 impl Counter {
@@ -454,6 +475,8 @@ impl Counter {
             Counter::InvitedUntilMs => "deadline of the last invitation",
             Counter::FirstRevision => "first revision",
             Counter::HasRemoved => "first removal",
+            Counter::LostGrants => "lost grants",
+            Counter::SkippedMs => "time that lifetimes skip",
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Commits of variables that are applied only while the writer owns a change source.
 //!
 //! A write of a value carries its claim in [`values`](crate::values). Writes under a lock are in
-//! [`fenced`](crate::fenced).
+//! [`fenced`](crate::fenced). From [`level::FENCE_LISTS`] on, nodes propose [`fences`](crate::fences) for all three.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,8 @@
 //! A write carries the name of a lock, and the fencing token that the writer got when it acquired the lock. If the lock
 //! is still held under that token, the write runs as usual. Otherwise the write is refused and changes nothing. So a
 //! holder that was presumed dead cannot overwrite the next holder's work.
+//!
+//! Nodes propose this command only below [`level::FENCE_LISTS`]. From there on, they use [`fences`](crate::fences).
 
 use serde::{Deserialize, Serialize};
 

@@ -27,9 +27,12 @@ pub(crate) fn all() -> Frozen {
         vec![(Command::Backups(holdfast_machine::backups::Command::Note), "0b00")],
         trust(),
         super::keyed::commands(),
+        super::commits::keyed_commands(),
         removal(),
         moves(),
         claimed(),
+        super::fences::commands(),
+        super::commits::commands(),
     ]
     .concat()
 }
@@ -77,6 +80,7 @@ fn sessions() -> Frozen {
 
 fn state() -> Frozen {
     use values::Command as C;
+    use values::Lifetime::{Keep, Replace};
     let (object, name) = (7, || "k".to_owned());
     let fence = Some(Fence { changesource: 2, token: 5 });
     let set = |if_revision, fence, noted_revision| C::Set {
@@ -110,6 +114,13 @@ fn state() -> Frozen {
         (C::Delete { namespace: ns(), object, name: name(), fence }, "0103016e0e016b010405"),
         (edit(Edit::Add(-2), None), "0104016e0e016b000300"),
         (edit(Edit::Append(text("v")), fence), "0104016e0e016b010176010405"),
+        // Since feature level 7.
+        (
+            set(Some(4), fence, Some(6)).with_lifetime(Replace(Some(9))),
+            "0105016e0e016b01040500010900017601040106",
+        ),
+        (create(None, Some(8)).with_lifetime(Keep(Some(9))), "0105016e0e016b000101090101760108"),
+        (edit(Edit::Add(-2), None).with_lifetime(Keep(Some(9))), "0105016e0e016b00010109020003"),
     ];
     all.into_iter().map(|(command, bytes)| (Command::State(command), bytes)).collect()
 }
@@ -129,6 +140,8 @@ fn masters() -> Frozen {
         (C::CloseLease { namespace: ns(), lease }, "0204016efb2c01"),
         (C::ShrinkLease { namespace: ns(), lease, renewal: 3 }, "0205016efb2c0103"),
         (C::KeepWithinGrace { namespace: ns(), lease }, "0206016efb2c01"),
+        // Since feature level 7.
+        (C::RevokeLease { namespace: ns(), lease }, "0207016efb2c01"),
     ];
     all.into_iter().map(|(command, bytes)| (Command::Masters(command), bytes)).collect()
 }
@@ -177,10 +190,12 @@ fn import() -> Frozen {
         Row::Object { id: 3, name: name(), class_name: "c".to_owned() },
         Row::Item { object: 3, name: name(), value: text("v") },
     ];
-    vec![(
-        Command::Import(import::Command { namespace: ns(), rows }),
-        "05016e050002016bfb2c010104016b000104016b0101670206016b01630306016b0176",
-    )]
+    let import = |rows| Command::Import(import::Command { namespace: ns(), rows });
+    vec![
+        (import(rows), "05016e050002016bfb2c010104016b000104016b0101670206016b01630306016b0176"),
+        // Since feature level 7.
+        (import(vec![Row::item(3, name(), text("v"), Some(9))]), "05016e010406016b017609"),
+    ]
 }
 
 fn objects() -> Frozen {
@@ -260,6 +275,8 @@ fn locks() -> Frozen {
             ask(Want::Units { capacity: 8, weight: 3 }, requester),
             "0904016e016c010803fb2c010109010168070178",
         ),
+        // Since feature level 7.
+        (C::Revoke { namespace: ns(), name: name.clone(), token: 300 }, "0905016e016cfb2c01"),
     ];
     all.into_iter().map(|(command, bytes)| (Command::Locks(command), bytes)).collect()
 }

@@ -7,6 +7,8 @@
 //! and whole entries.
 
 mod commands;
+mod commits;
+mod fences;
 mod history;
 mod keyed;
 mod refusals;
@@ -85,6 +87,10 @@ fn fields_of_refusals_keep_their_numbers() {
         Field::Weight,
         Field::Host,
         Field::Label,
+        Field::Fences,
+        Field::ExpireMs,
+        Field::Steps,
+        Field::ObjectName,
     ];
     for (number, field) in fields.into_iter().enumerate() {
         let response = Response { revision: 1, outcome: Err(Refusal::NameEmpty { field }) };
@@ -115,6 +121,8 @@ fn every_connector_has_its_bytes() {
         Command::Removal(_) => 14,
         Command::Moves(_) => 15,
         Command::Claimed(_) => 16,
+        Command::Fences(_) => 17,
+        Command::Commit(_) => 18,
     };
     let of_reply = |reply: &Reply| match reply {
         Reply::Session(_) => 0,
@@ -134,12 +142,14 @@ fn every_connector_has_its_bytes() {
         Reply::Removal(_) => 14,
         Reply::Moves(_) => 15,
         Reply::Claimed(_) => 16,
+        Reply::Fences(_) => 17,
+        Reply::Commit(_) => 18,
     };
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
     commands.dedup();
     replies.dedup();
-    assert_eq!(commands, Vec::from_iter(0..17));
-    assert_eq!(replies, Vec::from_iter(0..17));
+    assert_eq!(commands, Vec::from_iter(0..19));
+    assert_eq!(replies, Vec::from_iter(0..19));
 }

@@ -69,6 +69,8 @@ fn all() -> Vec<Refusal> {
         Refusal::InUse { what: "a".to_owned(), holder: "b".to_owned(), lease: 5, remaining_ms: 9 },
         Refusal::MasterAlive { id: 6, master: "a".to_owned() },
         Refusal::BeingRemoved { what: "a".to_owned() },
+        Refusal::ClaimEnded { nth: 2, changesource: 6, token: 5 },
+        Refusal::GrantEnded { nth: 2, lock: "l".to_owned(), token: 5, lost: true },
     ]
 }
 
@@ -130,6 +132,8 @@ fn stored_bytes_never_change() {
         "01010133016101620509",
         "010101340c0161",
         "010101350161",
+        "01010136020c05",
+        "0101013702016c0501",
     ];
     for (refusal, expected) in all().into_iter().zip(expected) {
         let response = Response { revision: 1, outcome: Err(refusal) };
@@ -142,10 +146,13 @@ fn stored_bytes_never_change() {
 
 #[test]
 fn reasons_are_told_apart() {
-    let mut reasons: Vec<_> = all().iter().map(Refusal::reason).collect();
+    let mut all = all();
+    // A list of fences is refused with the same reasons as a single fence.
+    all.retain(|it| !matches!(it, Refusal::ClaimEnded { .. } | Refusal::GrantEnded { .. }));
+    let mut reasons: Vec<_> = all.iter().map(Refusal::reason).collect();
     reasons.sort_unstable();
     reasons.dedup();
-    assert_eq!(reasons.len(), all().len());
+    assert_eq!(reasons.len(), all.len());
 }
 
 #[test]
@@ -155,7 +162,8 @@ fn messages_name_the_thing_and_its_value() {
         assert!(message.starts_with(|first: char| first.is_ascii_lowercase()), "{message}");
         assert!(!message.ends_with('.'), "{message}");
         for (field, value) in refusal.fields() {
-            let is_known = matches!(field, "field" | "session_id") || message.contains(&value);
+            let is_known = matches!(field, "field" | "session_id" | "nth" | "lost")
+                || message.contains(&value);
             assert!(is_known, "{message} does not say {field} {value}");
         }
     }

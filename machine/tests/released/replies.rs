@@ -28,6 +28,7 @@ pub(crate) fn all() -> Frozen {
             (Reply::Trust(Err(holdfast_machine::trust::Denial::Revoked)), "0c010b"),
         ],
         super::keyed::replies(),
+        super::commits::keyed_replies(),
         // Since feature level 5.
         vec![(Reply::Removal(holdfast_machine::removal::Reply { is_complete: true }), "0e01")],
         // Since feature level 6.
@@ -36,6 +37,8 @@ pub(crate) fn all() -> Frozen {
             (Reply::Moves(holdfast_machine::moves::Reply::Answered(None)), "0f0100"),
             (Reply::Claimed(stm::Reply::Committed), "1000"),
         ],
+        super::fences::replies(),
+        super::commits::replies(),
     ]
     .concat()
 }

@@ -173,7 +173,9 @@ impl Generator {
             | Reply::Keyed(_)
             | Reply::Removal(_)
             | Reply::Moves(_)
+            | Reply::Commit(_)
             | Reply::Claimed(_)
+            | Reply::Fences(_)
             | Reply::Fenced(_) => {}
         }
     }
@@ -247,9 +249,13 @@ impl Generator {
     }
 
     fn command(&mut self, state: &State) -> Command {
+        if self.random.one_in(12) {
+            let namespace = self.namespace();
+            return Command::Commit(super::commits::command(&mut self.random, state, namespace));
+        }
         let of_leases = if self.has_many_leases { 8 } else { 4 };
         match self.random.below(21 + of_leases) {
-            0..4 => Command::State(self.state_command()),
+            0..4 => Command::State(self.state_command().with_lifetime(self.lifetime())),
             4..8 => Command::ChangeSources(self.changesource_command()),
             8..10 => self.creation_command(),
             10 => Command::Import(self.import_command()),
@@ -286,6 +292,15 @@ impl Generator {
             })
         };
         fenced::Command { lock, token, write }
+    }
+
+    /// Generates a lifetime that is over within a history. A few are too short.
+    fn lifetime(&mut self) -> values::Lifetime {
+        let expire_ms = self.random.one_in(2).then(|| 950 + self.random.below(8000));
+        match self.random.one_in(3) {
+            true => values::Lifetime::Keep(expire_ms),
+            false => values::Lifetime::Replace(expire_ms),
+        }
     }
 
     fn state_command(&mut self) -> values::Command {
@@ -388,7 +403,8 @@ impl Generator {
                 }
                 _ => {
                     let (object, name) = (self.id() + 10, self.name("key", 3));
-                    import::Row::Item { object, name, value: self.value() }
+                    let remaining_ms = self.random.one_in(2).then(|| self.random.below(3000));
+                    import::Row::item(object, name, self.value(), remaining_ms)
                 }
             }
         });

@@ -6,7 +6,7 @@ use holdfast_machine::{
 };
 
 /// All kinds of answers that generated histories can produce.
-pub(crate) const ALL: [&str; 99] = [
+pub(crate) const ALL: [&str; 101] = [
     "opened",
     "kept",
     "closed",
@@ -62,6 +62,8 @@ pub(crate) const ALL: [&str; 99] = [
     "committed",
     "conflict",
     "conflicts",
+    "values committed",
+    "expectation failed",
     "SESSION_REQUIRED",
     "SESSION_EXPIRED",
     "STALE_SEQ",
@@ -167,6 +169,9 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Stm(stm::Reply::Committed)) => "committed",
         Ok(Reply::Stm(stm::Reply::Conflict { total: 1, .. })) => "conflict",
         Ok(Reply::Stm(stm::Reply::Conflict { .. })) => "conflicts",
+        Ok(Reply::Commit(reply)) => {
+            reply.failed.first().map_or("values committed", |_| "expectation failed")
+        }
         Ok(Reply::Objects(reply)) => of_objects(reply),
         Ok(Reply::Locks(reply)) => of_locks(reply, response.revision),
         Ok(Reply::Backups(_)) => "backup noted",
@@ -174,7 +179,7 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Keyed(_)) => "keyed",
         Ok(Reply::Removal(_)) => "removal",
         Ok(Reply::Moves(_)) => "move",
-        Ok(Reply::Fenced(_) | Reply::Claimed(_)) => "fenced",
+        Ok(Reply::Fenced(_) | Reply::Claimed(_) | Reply::Fences(_)) => "fenced",
         Ok(Reply::Level(level::Reply::Raised { level: level::FIRST, .. })) => "at level 1",
         Ok(Reply::Level(level::Reply::Raised { .. })) => "at level 2",
     }

@@ -123,7 +123,7 @@ impl Model {
             Command::Acquire { namespace, name, lease, .. }
             | Command::Ask { namespace, name, lease, .. } => (namespace, name, lease, None),
             Command::StopWaiting { lease, .. } => return self.moved.extend([*lease]),
-            Command::Release { .. } | Command::OpenLease { .. } => return,
+            Command::Release { .. } | Command::Revoke { .. } | Command::OpenLease { .. } => return,
         };
         if *reply != Reply::Taken {
             self.units.insert(((namespace.clone(), name.clone()), *lease), units);

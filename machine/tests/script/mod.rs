@@ -1,5 +1,7 @@
 //! Runs the commands of golden scripts against a state.
 
+mod commits;
+mod fences;
 mod keyed;
 mod parse;
 mod show;

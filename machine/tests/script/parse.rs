@@ -78,7 +78,7 @@ impl Args {
 }
 
 /// Expands script shorthand: `x.5` becomes `xxxxx`, and `_n` becomes `nth`, the number of the current repetition.
-fn expand(word: &str, nth: u64) -> String {
+pub(super) fn expand(word: &str, nth: u64) -> String {
     match word.strip_prefix("x.").and_then(|len| len.parse().ok()) {
         Some(len) => "x".repeat(len),
         None => word.replace("_n", &nth.to_string()),
@@ -87,12 +87,18 @@ fn expand(word: &str, nth: u64) -> String {
 
 /// Parses a script line into a command.
 pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> {
+    let command = unlisted(name, args, session)?;
+    args.key("fences").map_or(Ok(command.clone()), |list| super::fences::around(list, command))
+}
+
+/// Parses a script line, without its option `fences`.
+fn unlisted(name: &str, args: &Args, session: u64) -> Result<Command> {
     let namespace = args.namespace();
     if let Some(fence) = args.key("under") {
         return Ok(Command::Fenced(fenced(fence, name, args)?));
     }
     Ok(match name {
-        "lock_lease" | "acquire" | "ask_lock" | "unlock" | "stop_waiting" => {
+        "lock_lease" | "acquire" | "ask_lock" | "unlock" | "revoke" | "stop_waiting" => {
             Command::Locks(lock(name, args)?)
         }
         "open" => Command::Session(sessions::Command::Open {
@@ -120,9 +126,10 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
             (Some(fence), commit) => Command::Claimed(claimed::Command { fence, commit }),
             (None, commit) => Command::Stm(commit),
         },
+        "txn" => Command::Commit(super::commits::command(args, 0)?),
         "ask" | "keep_creating" | "abandon" => Command::Creators(creation(name, args)?),
         "master" | "set_active" | "lease" | "keep_alive" | "keep_within_grace" | "close_lease"
-        | "shrink" => Command::Masters(master(name, args)?),
+        | "revoke_lease" | "shrink" => Command::Masters(master(name, args)?),
         "source" | "set_master" | "claim" | "release" | "await" | "group" | "stop_awaiting" => {
             Command::ChangeSources(change_source(name, args)?)
         }
@@ -184,6 +191,7 @@ fn lock(name: &str, args: &Args) -> Result<locks::Command> {
                 args.key("host").map(|host| Requester { host: host.to_owned(), pid: 7, label });
             C::Ask { namespace, name, want, lease, waits, first_lease, requester }
         }
+        "revoke" => C::Revoke { namespace, name: args.text(0)?, token: args.parse(1)? },
         "unlock" => C::Release { namespace, name: args.text(0)?, token: args.parse(1)? },
         _ => C::StopWaiting { namespace, name: args.text(0)?, lease: args.parse(1)? },
     })
@@ -204,6 +212,7 @@ fn master(name: &str, args: &Args) -> Result<masters::Command> {
         },
         "keep_alive" => C::KeepAlive { namespace, lease: args.parse(0)? },
         "keep_within_grace" => C::KeepWithinGrace { namespace, lease: args.parse(0)? },
+        "revoke_lease" => C::RevokeLease { namespace, lease: args.parse(0)? },
         "close_lease" => C::CloseLease { namespace, lease: args.parse(0)? },
         "shrink" => {
             let (lease, renewal) = (args.parse(0)?, args.parse(1)?);
@@ -240,7 +249,14 @@ fn planned_move(name: &str, args: &Args) -> Result<moves::Command> {
     })
 }
 
+/// Parses a command on object state. A write takes the option `expire=MS`, and `set` also `keep=true`.
 fn object_state(name: &str, args: &Args) -> Result<values::Command> {
+    let keeps = name != "set" || args.flag("keep")?.is_some();
+    let lifetime = if keeps { values::Lifetime::Keep } else { values::Lifetime::Replace };
+    Ok(plain_state(name, args)?.with_lifetime(lifetime(args.number("expire")?)))
+}
+
+fn plain_state(name: &str, args: &Args) -> Result<values::Command> {
     use values::Command as C;
     let namespace = args.namespace();
     if name == "object" {
@@ -272,7 +288,7 @@ fn rows(args: &Args) -> Result<Vec<import::Row>> {
     args.words.iter().map(|word| row(word)).collect()
 }
 
-/// Parses a row: `master/1/name`, `source/1/name[/group]`, `object/1/name/class` or `item/1/key/value`.
+/// Parses a row: `master/1/name`, `source/1/name[/group]`, `object/1/name/class` or `item/1/key/value[/MS]`.
 fn row(word: &str) -> Result<import::Row> {
     let parts: Vec<&str> = word.split('/').collect();
     let (kind, id, name) = match parts[..] {
@@ -285,7 +301,10 @@ fn row(word: &str) -> Result<import::Row> {
         "master" => import::Row::Master { id, name, last_active_ms: 7 },
         "source" => import::Row::ChangeSource { id, name, group: last },
         "object" => import::Row::Object { id, name, class_name: required()? },
-        "item" => import::Row::Item { object: id, name, value: required()?.into_bytes().into() },
+        "item" => {
+            let remaining_ms = parts.get(4).map(|ms| ms.parse()).transpose()?;
+            import::Row::item(id, name, required()?.into_bytes().into(), remaining_ms)
+        }
         _ => return Err(format!("there is no row {kind}").into()),
     })
 }

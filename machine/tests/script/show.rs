@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use holdfast_machine::{
-    BodyChange, Bytes, Change, Command, Reply, Request, Response, State, changesources, creators,
-    fenced, inspect, masters, moves, objects, stm, values,
+    BodyChange, Bytes, Change, Refusal, Reply, Request, Response, State, changesources, creators,
+    fences, inspect, masters, moves, objects, stm, values,
 };
 
 use super::{Result, parse};
@@ -68,7 +68,7 @@ fn shorten(row: &str) -> String {
 }
 
 pub(super) fn response(response: &Response) -> String {
-    let outcome = match &response.outcome {
+    let outcome = match &response.outcome.clone().map(Reply::unfenced) {
         Ok(Reply::Session(reply)) => format!("{reply:?}"),
         Ok(Reply::State(reply)) => state_reply(reply),
         Ok(Reply::Masters(reply)) => format!("{reply:?}"),
@@ -87,10 +87,14 @@ pub(super) fn response(response: &Response) -> String {
         }
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
         Ok(Reply::Moves(reply)) => format!("{reply:?}"),
+        Ok(Reply::Commit(reply)) if reply.failed.is_empty() => "Committed".to_owned(),
+        Ok(Reply::Commit(reply)) => format!("{:?}", reply.failed),
         Ok(Reply::Removal(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
-        Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),
-        Ok(Reply::Fenced(fenced::Reply::Stm(reply)) | Reply::Claimed(reply)) => stm_reply(reply),
+        Ok(Reply::Fenced(_) | Reply::Claimed(_) | Reply::Fences(_)) => unreachable!("unfenced"),
+        Err(refusal @ (Refusal::ClaimEnded { .. } | Refusal::GrantEnded { .. })) => {
+            format!("refused {}: {:?}", refusal.reason(), refusal.fields())
+        }
         Err(refusal) => format!("refused {}: {refusal}", refusal.reason()),
     };
     format!("{} {outcome}", response.revision)
@@ -98,8 +102,13 @@ pub(super) fn response(response: &Response) -> String {
 
 /// Formats the `noted_revision` of a `Set`. `State::admit` records that revision to detect concurrent writes.
 pub(super) fn note(request: &Request) -> String {
-    if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
-        &request.command
+    if let Some(fences::Data::State(
+        values::Command::Set { noted_revision: Some(note), .. }
+        | values::Command::Expiring {
+            write: values::Write::Set { noted_revision: Some(note), .. },
+            ..
+        },
+    )) = request.command.data()
     {
         format!(", noting {note}")
     } else {
@@ -163,7 +172,8 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
     match command.name.as_str() {
         "get" => match values::get(state, &namespace, args.at(0)?.parse()?, args.at(1)?)? {
             Some(found) => {
-                writeln!(out, "{} at {}", value_text(found.value), found.mod_revision)?;
+                let left = left(found.remaining_ms);
+                writeln!(out, "{} at {}{left}", value_text(found.value), found.mod_revision)?;
             }
             None => writeln!(out, "none")?,
         },
@@ -329,8 +339,12 @@ fn variables(
 
 fn listed(items: &[values::Listed<'_>]) -> Result<String> {
     let mut out = String::new();
-    for values::Listed { name, value, mod_revision } in items {
-        writeln!(out, "{name:?} = {} at {mod_revision}", value_text(value))?;
+    for values::Listed { name, value, mod_revision, remaining_ms } in items {
+        writeln!(out, "{name:?} = {} at {mod_revision}{}", value_text(value), left(*remaining_ms))?;
     }
     Ok(out)
+}
+
+fn left(remaining_ms: Option<u64>) -> String {
+    remaining_ms.map(|ms| format!(", {ms} ms left")).unwrap_or_default()
 }

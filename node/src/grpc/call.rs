@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use holdfast_machine::{
-    Command, Fault, Origin, Reply, Request, Response, State, changesources, claimed, fenced, level,
-    trust,
+    Command, Fault, Origin, Reply, Request, Response, State, fences, level, trust,
 };
+use holdfast_proto::strict::Strict;
 use holdfast_proto::v1;
 use holdfast_proto::v1::Reason;
 use tonic::metadata::MetadataMap;
@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::access::caller::Caller;
 use super::access::link::Link;
 use super::connector::{ConnectorCommand, ConnectorReply};
-use super::header;
+use super::{fencing, header};
 use crate::request::node::Node;
 use crate::runtime::Instant;
 
@@ -37,20 +37,32 @@ pub(crate) struct Call {
     pub(super) link: Option<Arc<Link>>,
     /// Whether the call arrived as a message in a `Pipeline` stream, rather than as a separate gRPC request.
     pub(super) is_piped: bool,
+    /// Whether the call's method is one of the service `Strict`.
+    pub(super) is_strict: bool,
 }
 
 impl Call {
     /// Creates a call that has the default timeout and no caller.
     pub(crate) fn new(node: &Arc<Node>) -> Call {
         let (node, metadata) = (Arc::clone(node), MetadataMap::new());
-        Call { node, metadata, caller: None, link: None, is_piped: false }
+        Call { node, metadata, caller: None, link: None, is_piped: false, is_strict: false }
     }
 
     /// Splits a tonic request into the call's context and the request message.
     pub(crate) fn of<Q>(node: &Arc<Node>, request: tonic::Request<Q>) -> (Call, Q) {
         let (metadata, mut extensions, message) = request.into_parts();
         let (caller, link) = (extensions.remove(), extensions.remove());
-        (Call { node: Arc::clone(node), metadata, caller, link, is_piped: false }, message)
+        (
+            Call {
+                node: Arc::clone(node),
+                metadata,
+                caller,
+                link,
+                is_piped: false,
+                is_strict: false,
+            },
+            message,
+        )
     }
 
     pub(crate) fn with_timeout(mut self, timeout_ms: u64) -> Call {
@@ -113,35 +125,30 @@ impl Call {
         self.typed(self.carry_out(None, command.wrap()).await?)
     }
 
-    /// Executes a write under its fence, if it has one. A write of a value must already contain the fence of a claim.
+    /// Executes a write to a namespace's data, under the request's `fences` and its single `fence`.
     pub(super) async fn write_fenced<R: ConnectorReply>(
         &self,
         context: Option<v1::WriteContext>,
         fence: Option<v1::Fence>,
-        write: fenced::Write,
+        fences: Vec<v1::Fence>,
+        write: fences::Write,
     ) -> Result<(R, Header)> {
-        let command = match (fence, write) {
-            (Some(fence), _) if !fence.lock.is_empty() && fence.changesource_id != 0 => {
-                let message = "fence names a lock and a change source; name only one of them";
-                return Err(self.node.bad_request(message));
-            }
-            (Some(v1::Fence { lock, token, .. }), write) if !lock.is_empty() => {
-                Command::Fenced(fenced::Command { lock, token, write })
-            }
-            (Some(v1::Fence { changesource_id, token, .. }), fenced::Write::Stm(commit)) => {
-                let fence = changesources::Fence { changesource: changesource_id, token };
-                Command::Claimed(claimed::Command { fence, commit })
-            }
-            (None, fenced::Write::Stm(command)) => Command::Stm(command),
-            (_, fenced::Write::State(command)) => Command::State(command),
-        };
-        let (mut reply, revision) = self.carry_out(Some(self.origin(context)?), command).await?;
-        if let Reply::Fenced(fenced::Reply::State(inner)) = reply {
-            reply = Reply::State(inner);
-        } else if let Reply::Fenced(fenced::Reply::Stm(inner)) | Reply::Claimed(inner) = reply {
-            reply = Reply::Stm(inner);
-        }
-        self.typed((reply, revision))
+        let command = fencing::command(&self.node, fence, fences, write)?;
+        let (reply, revision) = self.carry_out(Some(self.origin(context)?), command).await?;
+        self.typed((reply.unfenced(), revision))
+    }
+
+    /// Refuses a strict field outside the service `Strict`, so that no program comes to send it where an older node
+    /// would ignore it.
+    pub(super) fn check_twin(&self, request: &impl Strict) -> Result<()> {
+        let message = "the request sets a strict field, such as fences or expire_ms; \
+                       call the same method of the service holdfast.v1.Strict";
+        (self.is_strict || !request.is_strict()).ok_or_else(|| self.node.bad_request(message))
+    }
+
+    /// Whether the cluster has reached a feature level. A no costs a read barrier, because this node may lag.
+    pub(crate) async fn has_level(&self, level: u32) -> Result<bool> {
+        Ok(self.node.applied.level() >= level || self.read(None).await?.header().level >= level)
     }
 
     /// Changes the CA, a credential, an invitation or the seed. Converts a `Denial` reply into a gRPC error.

@@ -8,6 +8,7 @@
 pub(crate) mod access;
 pub(crate) mod call;
 pub(crate) mod connector;
+mod fencing;
 mod forward;
 pub(crate) mod header;
 mod lists;

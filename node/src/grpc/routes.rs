@@ -11,6 +11,7 @@ use http_body_util::BodyExt as _;
 use tonic::service::Routes;
 
 use super::access::own_cluster;
+use super::predecode::STM_BYTES_MAX;
 use super::services::{Services, health, reflection};
 use super::{lists, predecode};
 use crate::request::budget::Budget;
@@ -30,15 +31,23 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::backups_server::BackupsServer::new(services()))
         .add_service(v1::cluster_server::ClusterServer::new(services()))
         .add_service(v1::objects_server::ObjectsServer::new(services()))
-        .add_service(stm.max_decoding_message_size(predecode::STM_BYTES_MAX))
+        .add_service(stm.max_decoding_message_size(STM_BYTES_MAX))
+        .add_service(v1::strict_server::StrictServer::new(services()))
         .add_service(v1::pipeline_server::PipelineServer::new(services()))
         .add_service(v1::watch_server::WatchServer::new(services()))
         .add_service(v1::removal_server::RemovalServer::new(services()))
         .add_service(v1::seeds_server::SeedsServer::new(services()))
         .add_service(v1::trust_server::TrustServer::new(services()))
         .prepare();
+    // tonic has one size limit for each service, so the commits get their own routes.
+    let strict = v1::strict_server::StrictServer::new(services());
+    let state = v1::state_server::StateServer::new(services());
+    let routes = routes
+        .into_axum_router()
+        .route_service(predecode::STRICT_COMMIT, strict.max_decoding_message_size(STM_BYTES_MAX))
+        .route_service(predecode::COMMIT_STATE, state.max_decoding_message_size(STM_BYTES_MAX));
     let check = middleware::from_fn_with_state(Arc::clone(node), check);
-    Routes::from(routes.into_axum_router().layer(middleware::from_fn(lists::route)).layer(check))
+    Routes::from(routes.layer(middleware::from_fn(lists::route)).layer(check))
 }
 
 /// Middleware that runs for all services, before a request is read.

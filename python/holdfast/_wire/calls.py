@@ -74,6 +74,7 @@ KEEP_CREATING = Call("State", "KeepCreating", state_pb2.KeepCreatingRequest, sta
 ABANDON_CREATING = Call("State", "AbandonCreating", state_pb2.AbandonCreatingRequest, state_pb2.AbandonCreatingResponse)
 DELETE_STATE = Call("State", "DeleteState", state_pb2.DeleteStateRequest, state_pb2.DeleteStateResponse)
 EDIT_STATE = Call("State", "EditState", state_pb2.EditStateRequest, state_pb2.EditStateResponse)
+COMMIT_STATE = Call("State", "CommitState", state_pb2.CommitStateRequest, state_pb2.CommitStateResponse)
 LIST_OBJECTS = Call("State", "ListObjects", state_pb2.ListObjectsRequest, state_pb2.ListObjectsResponse, by_itself=True)
 LIST_STATE = Call("State", "ListState", state_pb2.ListStateRequest, state_pb2.ListStateResponse, by_itself=True)
 EXPORT = StreamCall("State", "Export", state_pb2.ExportRequest, state_pb2.ExportResponse)

@@ -143,16 +143,18 @@ class LockTaken(_message.Message):
     def __init__(self) -> None: ...
 
 class ReleaseLockRequest(_message.Message):
-    __slots__ = ("context", "namespace", "name", "token")
+    __slots__ = ("context", "namespace", "name", "token", "by_holder")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    BY_HOLDER_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     name: str
     token: int
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., token: _Optional[int] = ...) -> None: ...
+    by_holder: bool
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., token: _Optional[int] = ..., by_holder: bool = ...) -> None: ...
 
 class ReleaseLockResponse(_message.Message):
     __slots__ = ("header", "released")

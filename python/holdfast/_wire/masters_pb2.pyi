@@ -171,16 +171,18 @@ class KeepAliveResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., ttl_ms: _Optional[int] = ..., renewal: _Optional[int] = ..., fence_released: bool = ...) -> None: ...
 
 class CloseLeaseRequest(_message.Message):
-    __slots__ = ("context", "namespace", "lease_id", "fence")
+    __slots__ = ("context", "namespace", "lease_id", "fence", "is_lost")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    IS_LOST_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     lease_id: int
     fence: _common_pb2.Fence
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
+    is_lost: bool
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., is_lost: bool = ...) -> None: ...
 
 class CloseLeaseResponse(_message.Message):
     __slots__ = ("header", "freed", "fence_released")

@@ -48,14 +48,16 @@ class ObjectRecord(_message.Message):
     def __init__(self, id: _Optional[int] = ..., class_name: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., body_bytes: _Optional[int] = ..., mod_revision: _Optional[int] = ...) -> None: ...
 
 class SaveObjectsRequest(_message.Message):
-    __slots__ = ("context", "namespace", "objects")
+    __slots__ = ("context", "namespace", "objects", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     objects: _containers.RepeatedCompositeFieldContainer[SmallObject]
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., objects: _Optional[_Iterable[_Union[SmallObject, _Mapping[str, _Any]]]] = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., objects: _Optional[_Iterable[_Union[SmallObject, _Mapping[str, _Any]]]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class SmallObject(_message.Message):
     __slots__ = ("record", "body")
@@ -128,16 +130,18 @@ class UploadResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., number: _Optional[int] = ...) -> None: ...
 
 class CommitUploadRequest(_message.Message):
-    __slots__ = ("context", "namespace", "upload_id", "objects")
+    __slots__ = ("context", "namespace", "upload_id", "objects", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     UPLOAD_ID_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     upload_id: int
     objects: int
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., upload_id: _Optional[int] = ..., objects: _Optional[int] = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., upload_id: _Optional[int] = ..., objects: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class CommitUploadResponse(_message.Message):
     __slots__ = ("header",)
@@ -196,14 +200,16 @@ class LoadPiece(_message.Message):
     def __init__(self, record: _Optional[_Union[ObjectRecord, _Mapping[str, _Any]]] = ..., missing_id: _Optional[int] = ..., body: _Optional[bytes] = ...) -> None: ...
 
 class RemoveObjectsRequest(_message.Message):
-    __slots__ = ("context", "namespace", "ids")
+    __slots__ = ("context", "namespace", "ids", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., ids: _Optional[_Iterable[int]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class RemoveObjectsResponse(_message.Message):
     __slots__ = ("header", "removed")

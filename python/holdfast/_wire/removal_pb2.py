@@ -26,33 +26,33 @@ from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 from holdfast._wire import state_pb2 as holdfast_dot_v1_dot_state__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/removal.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\x1a\x17holdfast/v1/state.proto\"v\n\x13RemoveObjectRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tobject_id\x18\x03 \x01(\x03\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"C\n\x14RemoveObjectResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"s\n\x19RemoveChangeSourceRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\"I\n\x1aRemoveChangeSourceResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"g\n\x13RemoveMasterRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tmaster_id\x18\x03 \x01(\x03\"C\n\x14RemoveMasterResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"W\n\x16RemoveNamespaceRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\"[\n\x17RemoveNamespaceResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\"^\n\x19ListRemovedObjectsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x15\n\rfrom_revision\x18\x02 \x01(\x04\x12\x17\n\x0f\x61\x66ter_object_id\x18\x03 \x01(\x03\"\x81\x01\n\x1aListRemovedObjectsResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\x07objects\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.ObjectItem\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdf\x03\n\x07Removal\x12S\n\x0cRemoveObject\x12 .holdfast.v1.RemoveObjectRequest\x1a!.holdfast.v1.RemoveObjectResponse\x12\x65\n\x12RemoveChangeSource\x12&.holdfast.v1.RemoveChangeSourceRequest\x1a\'.holdfast.v1.RemoveChangeSourceResponse\x12S\n\x0cRemoveMaster\x12 .holdfast.v1.RemoveMasterRequest\x1a!.holdfast.v1.RemoveMasterResponse\x12\\\n\x0fRemoveNamespace\x12#.holdfast.v1.RemoveNamespaceRequest\x1a$.holdfast.v1.RemoveNamespaceResponse\x12\x65\n\x12ListRemovedObjects\x12&.holdfast.v1.ListRemovedObjectsRequest\x1a\'.holdfast.v1.ListRemovedObjectsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/removal.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\x1a\x17holdfast/v1/state.proto\"\x9a\x01\n\x13RemoveObjectRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tobject_id\x18\x03 \x01(\x03\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\x12\"\n\x06\x66\x65nces\x18\x0f \x03(\x0b\x32\x12.holdfast.v1.Fence\"C\n\x14RemoveObjectResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"s\n\x19RemoveChangeSourceRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x17\n\x0f\x63hangesource_id\x18\x03 \x01(\x03\"I\n\x1aRemoveChangeSourceResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"g\n\x13RemoveMasterRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tmaster_id\x18\x03 \x01(\x03\"C\n\x14RemoveMasterResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"W\n\x16RemoveNamespaceRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\"[\n\x17RemoveNamespaceResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\"^\n\x19ListRemovedObjectsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x15\n\rfrom_revision\x18\x02 \x01(\x04\x12\x17\n\x0f\x61\x66ter_object_id\x18\x03 \x01(\x03\"\x81\x01\n\x1aListRemovedObjectsResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\x07objects\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.ObjectItem\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdf\x03\n\x07Removal\x12S\n\x0cRemoveObject\x12 .holdfast.v1.RemoveObjectRequest\x1a!.holdfast.v1.RemoveObjectResponse\x12\x65\n\x12RemoveChangeSource\x12&.holdfast.v1.RemoveChangeSourceRequest\x1a\'.holdfast.v1.RemoveChangeSourceResponse\x12S\n\x0cRemoveMaster\x12 .holdfast.v1.RemoveMasterRequest\x1a!.holdfast.v1.RemoveMasterResponse\x12\\\n\x0fRemoveNamespace\x12#.holdfast.v1.RemoveNamespaceRequest\x1a$.holdfast.v1.RemoveNamespaceResponse\x12\x65\n\x12ListRemovedObjects\x12&.holdfast.v1.ListRemovedObjectsRequest\x1a\'.holdfast.v1.ListRemovedObjectsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.removal_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REMOVEOBJECTREQUEST']._serialized_start=93
-  _globals['_REMOVEOBJECTREQUEST']._serialized_end=211
-  _globals['_REMOVEOBJECTRESPONSE']._serialized_start=213
-  _globals['_REMOVEOBJECTRESPONSE']._serialized_end=280
-  _globals['_REMOVECHANGESOURCEREQUEST']._serialized_start=282
-  _globals['_REMOVECHANGESOURCEREQUEST']._serialized_end=397
-  _globals['_REMOVECHANGESOURCERESPONSE']._serialized_start=399
-  _globals['_REMOVECHANGESOURCERESPONSE']._serialized_end=472
-  _globals['_REMOVEMASTERREQUEST']._serialized_start=474
-  _globals['_REMOVEMASTERREQUEST']._serialized_end=577
-  _globals['_REMOVEMASTERRESPONSE']._serialized_start=579
-  _globals['_REMOVEMASTERRESPONSE']._serialized_end=646
-  _globals['_REMOVENAMESPACEREQUEST']._serialized_start=648
-  _globals['_REMOVENAMESPACEREQUEST']._serialized_end=735
-  _globals['_REMOVENAMESPACERESPONSE']._serialized_start=737
-  _globals['_REMOVENAMESPACERESPONSE']._serialized_end=828
-  _globals['_LISTREMOVEDOBJECTSREQUEST']._serialized_start=830
-  _globals['_LISTREMOVEDOBJECTSREQUEST']._serialized_end=924
-  _globals['_LISTREMOVEDOBJECTSRESPONSE']._serialized_start=927
-  _globals['_LISTREMOVEDOBJECTSRESPONSE']._serialized_end=1056
-  _globals['_REMOVAL']._serialized_start=1059
-  _globals['_REMOVAL']._serialized_end=1538
+  _globals['_REMOVEOBJECTREQUEST']._serialized_start=94
+  _globals['_REMOVEOBJECTREQUEST']._serialized_end=248
+  _globals['_REMOVEOBJECTRESPONSE']._serialized_start=250
+  _globals['_REMOVEOBJECTRESPONSE']._serialized_end=317
+  _globals['_REMOVECHANGESOURCEREQUEST']._serialized_start=319
+  _globals['_REMOVECHANGESOURCEREQUEST']._serialized_end=434
+  _globals['_REMOVECHANGESOURCERESPONSE']._serialized_start=436
+  _globals['_REMOVECHANGESOURCERESPONSE']._serialized_end=509
+  _globals['_REMOVEMASTERREQUEST']._serialized_start=511
+  _globals['_REMOVEMASTERREQUEST']._serialized_end=614
+  _globals['_REMOVEMASTERRESPONSE']._serialized_start=616
+  _globals['_REMOVEMASTERRESPONSE']._serialized_end=683
+  _globals['_REMOVENAMESPACEREQUEST']._serialized_start=685
+  _globals['_REMOVENAMESPACEREQUEST']._serialized_end=772
+  _globals['_REMOVENAMESPACERESPONSE']._serialized_start=774
+  _globals['_REMOVENAMESPACERESPONSE']._serialized_end=865
+  _globals['_LISTREMOVEDOBJECTSREQUEST']._serialized_start=867
+  _globals['_LISTREMOVEDOBJECTSREQUEST']._serialized_end=961
+  _globals['_LISTREMOVEDOBJECTSRESPONSE']._serialized_start=964
+  _globals['_LISTREMOVEDOBJECTSRESPONSE']._serialized_end=1093
+  _globals['_REMOVAL']._serialized_start=1096
+  _globals['_REMOVAL']._serialized_end=1575
 # @@protoc_insertion_point(module_scope)

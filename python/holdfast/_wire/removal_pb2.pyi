@@ -8,16 +8,18 @@ from typing import Any as _Any, ClassVar as _ClassVar, Iterable as _Iterable, Ma
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RemoveObjectRequest(_message.Message):
-    __slots__ = ("context", "namespace", "object_id", "force")
+    __slots__ = ("context", "namespace", "object_id", "force", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     object_id: int
     force: bool
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., force: bool = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., force: bool = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class RemoveObjectResponse(_message.Message):
     __slots__ = ("header",)

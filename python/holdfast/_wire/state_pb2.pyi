@@ -43,18 +43,20 @@ class GetStateRequest(_message.Message):
     def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class GetStateResponse(_message.Message):
-    __slots__ = ("header", "found", "value", "mod_revision", "is_object_gone")
+    __slots__ = ("header", "found", "value", "mod_revision", "is_object_gone", "remaining_ms")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
     IS_OBJECT_GONE_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     found: bool
     value: bytes
     mod_revision: int
     is_object_gone: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., found: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., is_object_gone: bool = ...) -> None: ...
+    remaining_ms: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., found: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., is_object_gone: bool = ..., remaining_ms: _Optional[int] = ...) -> None: ...
 
 class GetStateManyRequest(_message.Message):
     __slots__ = ("read", "namespace", "object_id", "names")
@@ -77,17 +79,19 @@ class GetStateManyResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., items: _Optional[_Iterable[_Union[StateItem, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class StateItem(_message.Message):
-    __slots__ = ("name", "value", "mod_revision")
+    __slots__ = ("name", "value", "mod_revision", "remaining_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     value: bytes
     mod_revision: int
-    def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ...) -> None: ...
+    remaining_ms: int
+    def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., remaining_ms: _Optional[int] = ...) -> None: ...
 
 class SetStateRequest(_message.Message):
-    __slots__ = ("context", "namespace", "object_id", "name", "value", "if_revision", "fence")
+    __slots__ = ("context", "namespace", "object_id", "name", "value", "if_revision", "fence", "expire_ms", "keep_lifetime", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +99,9 @@ class SetStateRequest(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     IF_REVISION_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_LIFETIME_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     object_id: int
@@ -102,7 +109,10 @@ class SetStateRequest(_message.Message):
     value: bytes
     if_revision: int
     fence: _common_pb2.Fence
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., if_revision: _Optional[int] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
+    expire_ms: int
+    keep_lifetime: bool
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., if_revision: _Optional[int] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., expire_ms: _Optional[int] = ..., keep_lifetime: bool = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class SetStateResponse(_message.Message):
     __slots__ = ("header", "written", "value", "mod_revision", "found")
@@ -119,7 +129,7 @@ class SetStateResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., written: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., found: bool = ...) -> None: ...
 
 class CreateStateRequest(_message.Message):
-    __slots__ = ("context", "namespace", "object_id", "name", "value", "fence", "token")
+    __slots__ = ("context", "namespace", "object_id", "name", "value", "fence", "token", "expire_ms", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -127,6 +137,8 @@ class CreateStateRequest(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     object_id: int
@@ -134,7 +146,9 @@ class CreateStateRequest(_message.Message):
     value: bytes
     fence: _common_pb2.Fence
     token: int
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., token: _Optional[int] = ...) -> None: ...
+    expire_ms: int
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., token: _Optional[int] = ..., expire_ms: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class CreateStateResponse(_message.Message):
     __slots__ = ("header", "created", "value", "mod_revision")
@@ -251,29 +265,37 @@ class AbandonCreatingResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., abandoned: bool = ...) -> None: ...
 
 class DeleteStateRequest(_message.Message):
-    __slots__ = ("context", "namespace", "object_id", "name", "fence")
+    __slots__ = ("context", "namespace", "object_id", "name", "fence", "if_revision", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    IF_REVISION_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     object_id: int
     name: str
     fence: _common_pb2.Fence
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
+    if_revision: int
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., if_revision: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class DeleteStateResponse(_message.Message):
-    __slots__ = ("header", "deleted")
+    __slots__ = ("header", "deleted", "is_mismatch", "mod_revision")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    IS_MISMATCH_FIELD_NUMBER: _ClassVar[int]
+    MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     deleted: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., deleted: bool = ...) -> None: ...
+    is_mismatch: bool
+    mod_revision: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., deleted: bool = ..., is_mismatch: bool = ..., mod_revision: _Optional[int] = ...) -> None: ...
 
 class EditStateRequest(_message.Message):
-    __slots__ = ("context", "namespace", "object_id", "name", "add", "append", "fence")
+    __slots__ = ("context", "namespace", "object_id", "name", "add", "append", "fence", "expire_ms", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -281,6 +303,8 @@ class EditStateRequest(_message.Message):
     ADD_FIELD_NUMBER: _ClassVar[int]
     APPEND_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     object_id: int
@@ -288,7 +312,9 @@ class EditStateRequest(_message.Message):
     add: int
     append: bytes
     fence: _common_pb2.Fence
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., add: _Optional[int] = ..., append: _Optional[bytes] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
+    expire_ms: int
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., add: _Optional[int] = ..., append: _Optional[bytes] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., expire_ms: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class EditStateResponse(_message.Message):
     __slots__ = ("header", "mod_revision", "length", "sum")
@@ -301,6 +327,54 @@ class EditStateResponse(_message.Message):
     length: int
     sum: int
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., mod_revision: _Optional[int] = ..., length: _Optional[int] = ..., sum: _Optional[int] = ...) -> None: ...
+
+class CommitStateRequest(_message.Message):
+    __slots__ = ("context", "namespace", "steps", "fences")
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
+    context: _common_pb2.WriteContext
+    namespace: str
+    steps: _containers.RepeatedCompositeFieldContainer[StateStep]
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StateStep, _Mapping[str, _Any]]]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
+
+class StateStep(_message.Message):
+    __slots__ = ("object_name", "class_name", "name", "expect_revision", "put", "delete", "expire_ms")
+    OBJECT_NAME_FIELD_NUMBER: _ClassVar[int]
+    CLASS_NAME_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_MS_FIELD_NUMBER: _ClassVar[int]
+    object_name: str
+    class_name: str
+    name: str
+    expect_revision: int
+    put: bytes
+    delete: bool
+    expire_ms: int
+    def __init__(self, object_name: _Optional[str] = ..., class_name: _Optional[str] = ..., name: _Optional[str] = ..., expect_revision: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., expire_ms: _Optional[int] = ...) -> None: ...
+
+class CommitStateResponse(_message.Message):
+    __slots__ = ("header", "committed", "failed")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    committed: bool
+    failed: _containers.RepeatedCompositeFieldContainer[FailedExpectation]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., committed: bool = ..., failed: _Optional[_Iterable[_Union[FailedExpectation, _Mapping[str, _Any]]]] = ...) -> None: ...
+
+class FailedExpectation(_message.Message):
+    __slots__ = ("nth", "mod_revision")
+    NTH_FIELD_NUMBER: _ClassVar[int]
+    MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    nth: int
+    mod_revision: int
+    def __init__(self, nth: _Optional[int] = ..., mod_revision: _Optional[int] = ...) -> None: ...
 
 class ListObjectsRequest(_message.Message):
     __slots__ = ("read", "namespace", "after_object_id", "limit")
@@ -335,18 +409,20 @@ class ObjectItem(_message.Message):
     def __init__(self, object_id: _Optional[int] = ..., name: _Optional[str] = ..., class_name: _Optional[str] = ...) -> None: ...
 
 class ListStateRequest(_message.Message):
-    __slots__ = ("read", "namespace", "object_id", "after_name", "limit")
+    __slots__ = ("read", "namespace", "object_id", "after_name", "limit", "prefix")
     READ_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
     AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
     read: _common_pb2.ReadOptions
     namespace: str
     object_id: int
     after_name: str
     limit: int
-    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., after_name: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    prefix: str
+    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., after_name: _Optional[str] = ..., limit: _Optional[int] = ..., prefix: _Optional[str] = ...) -> None: ...
 
 class ListStateResponse(_message.Message):
     __slots__ = ("header", "items", "more")
@@ -409,24 +485,28 @@ class ChangeSourceRow(_message.Message):
     def __init__(self, changesource_id: _Optional[int] = ..., name: _Optional[str] = ..., group: _Optional[str] = ...) -> None: ...
 
 class StateRow(_message.Message):
-    __slots__ = ("object_id", "name", "value")
+    __slots__ = ("object_id", "name", "value", "remaining_ms")
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
     object_id: int
     name: str
     value: bytes
-    def __init__(self, object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    remaining_ms: int
+    def __init__(self, object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., remaining_ms: _Optional[int] = ...) -> None: ...
 
 class ImportRequest(_message.Message):
-    __slots__ = ("context", "namespace", "rows")
+    __slots__ = ("context", "namespace", "rows", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     rows: _containers.RepeatedCompositeFieldContainer[Row]
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., rows: _Optional[_Iterable[_Union[Row, _Mapping[str, _Any]]]] = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., rows: _Optional[_Iterable[_Union[Row, _Mapping[str, _Any]]]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class ImportResponse(_message.Message):
     __slots__ = ("header", "written")

@@ -25,15 +25,15 @@ _sym_db = _symbol_database.Default()
 from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15holdfast/v1/stm.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"p\n\x08Variable\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x04\x12!\n\x05\x63odec\x18\x04 \x01(\x0e\x32\x12.holdfast.v1.Codec\x12\r\n\x05value\x18\x05 \x01(\x0c\"u\n\x13GetVariablesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\x12\x15\n\ronly_versions\x18\x04 \x01(\x08\"m\n\x14GetVariablesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\tvariables\x18\x02 \x03(\x0b\x32\x15.holdfast.v1.Variable\"V\n\nComparison\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x19\n\x0cmod_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x0f\n\r_mod_revision\"^\n\rVariableWrite\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0e\n\x06\x64\x65lete\x18\x02 \x01(\x08\x12!\n\x05\x63odec\x18\x03 \x01(\x0e\x32\x12.holdfast.v1.Codec\x12\r\n\x05value\x18\x04 \x01(\x0c\"\xda\x01\n\rCommitRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12,\n\x0b\x63omparisons\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Comparison\x12*\n\x06writes\x18\x04 \x03(\x0b\x32\x1a.holdfast.v1.VariableWrite\x12&\n\x05\x66\x65nce\x18\x05 \x01(\x0b\x32\x12.holdfast.v1.FenceH\x00\x88\x01\x01\x42\x08\n\x06_fence\"\x9e\x01\n\x0e\x43ommitResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x11\n\tcommitted\x18\x02 \x01(\x08\x12\x33\n\tconflicts\x18\x03 \x03(\x0b\x32 .holdfast.v1.ConflictingVariable\x12\x17\n\x0f\x63onflicts_total\x18\x04 \x01(\r\"Q\n\x13\x43onflictingVariable\x12\'\n\x08variable\x18\x01 \x01(\x0b\x32\x15.holdfast.v1.Variable\x12\x11\n\thas_value\x18\x02 \x01(\x08\"x\n\x14ListVariablesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nkey_prefix\x18\x03 \x01(\x0c\x12\x11\n\tonly_keys\x18\x04 \x01(\x08\"\x7f\n\x15ListVariablesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\tvariables\x18\x02 \x03(\x0b\x32\x15.holdfast.v1.Variable\x12\x0f\n\x07is_last\x18\x03 \x01(\x08*Q\n\x05\x43odec\x12\x15\n\x11\x43ODEC_UNSPECIFIED\x10\x00\x12\x0f\n\x0b\x43ODEC_BYTES\x10\x01\x12\x0e\n\nCODEC_JSON\x10\x02\x12\x10\n\x0c\x43ODEC_PICKLE\x10\x03\x32\xf7\x01\n\x03Stm\x12S\n\x0cGetVariables\x12 .holdfast.v1.GetVariablesRequest\x1a!.holdfast.v1.GetVariablesResponse\x12\x41\n\x06\x43ommit\x12\x1a.holdfast.v1.CommitRequest\x1a\x1b.holdfast.v1.CommitResponse\x12X\n\rListVariables\x12!.holdfast.v1.ListVariablesRequest\x1a\".holdfast.v1.ListVariablesResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15holdfast/v1/stm.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"p\n\x08Variable\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x04\x12!\n\x05\x63odec\x18\x04 \x01(\x0e\x32\x12.holdfast.v1.Codec\x12\r\n\x05value\x18\x05 \x01(\x0c\"u\n\x13GetVariablesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\x12\x15\n\ronly_versions\x18\x04 \x01(\x08\"m\n\x14GetVariablesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\tvariables\x18\x02 \x03(\x0b\x32\x15.holdfast.v1.Variable\"V\n\nComparison\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x19\n\x0cmod_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x0f\n\r_mod_revision\"^\n\rVariableWrite\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0e\n\x06\x64\x65lete\x18\x02 \x01(\x08\x12!\n\x05\x63odec\x18\x03 \x01(\x0e\x32\x12.holdfast.v1.Codec\x12\r\n\x05value\x18\x04 \x01(\x0c\"\xfe\x01\n\rCommitRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12,\n\x0b\x63omparisons\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Comparison\x12*\n\x06writes\x18\x04 \x03(\x0b\x32\x1a.holdfast.v1.VariableWrite\x12&\n\x05\x66\x65nce\x18\x05 \x01(\x0b\x32\x12.holdfast.v1.FenceH\x00\x88\x01\x01\x12\"\n\x06\x66\x65nces\x18\x0f \x03(\x0b\x32\x12.holdfast.v1.FenceB\x08\n\x06_fence\"\x9e\x01\n\x0e\x43ommitResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x11\n\tcommitted\x18\x02 \x01(\x08\x12\x33\n\tconflicts\x18\x03 \x03(\x0b\x32 .holdfast.v1.ConflictingVariable\x12\x17\n\x0f\x63onflicts_total\x18\x04 \x01(\r\"Q\n\x13\x43onflictingVariable\x12\'\n\x08variable\x18\x01 \x01(\x0b\x32\x15.holdfast.v1.Variable\x12\x11\n\thas_value\x18\x02 \x01(\x08\"x\n\x14ListVariablesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nkey_prefix\x18\x03 \x01(\x0c\x12\x11\n\tonly_keys\x18\x04 \x01(\x08\"\x7f\n\x15ListVariablesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\tvariables\x18\x02 \x03(\x0b\x32\x15.holdfast.v1.Variable\x12\x0f\n\x07is_last\x18\x03 \x01(\x08*Q\n\x05\x43odec\x12\x15\n\x11\x43ODEC_UNSPECIFIED\x10\x00\x12\x0f\n\x0b\x43ODEC_BYTES\x10\x01\x12\x0e\n\nCODEC_JSON\x10\x02\x12\x10\n\x0c\x43ODEC_PICKLE\x10\x03\x32\xf7\x01\n\x03Stm\x12S\n\x0cGetVariables\x12 .holdfast.v1.GetVariablesRequest\x1a!.holdfast.v1.GetVariablesResponse\x12\x41\n\x06\x43ommit\x12\x1a.holdfast.v1.CommitRequest\x1a\x1b.holdfast.v1.CommitResponse\x12X\n\rListVariables\x12!.holdfast.v1.ListVariablesRequest\x1a\".holdfast.v1.ListVariablesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.stm_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_CODEC']._serialized_start=1308
-  _globals['_CODEC']._serialized_end=1389
+  _globals['_CODEC']._serialized_start=1344
+  _globals['_CODEC']._serialized_end=1425
   _globals['_VARIABLE']._serialized_start=64
   _globals['_VARIABLE']._serialized_end=176
   _globals['_GETVARIABLESREQUEST']._serialized_start=178
@@ -45,15 +45,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_VARIABLEWRITE']._serialized_start=496
   _globals['_VARIABLEWRITE']._serialized_end=590
   _globals['_COMMITREQUEST']._serialized_start=593
-  _globals['_COMMITREQUEST']._serialized_end=811
-  _globals['_COMMITRESPONSE']._serialized_start=814
-  _globals['_COMMITRESPONSE']._serialized_end=972
-  _globals['_CONFLICTINGVARIABLE']._serialized_start=974
-  _globals['_CONFLICTINGVARIABLE']._serialized_end=1055
-  _globals['_LISTVARIABLESREQUEST']._serialized_start=1057
-  _globals['_LISTVARIABLESREQUEST']._serialized_end=1177
-  _globals['_LISTVARIABLESRESPONSE']._serialized_start=1179
-  _globals['_LISTVARIABLESRESPONSE']._serialized_end=1306
-  _globals['_STM']._serialized_start=1392
-  _globals['_STM']._serialized_end=1639
+  _globals['_COMMITREQUEST']._serialized_end=847
+  _globals['_COMMITRESPONSE']._serialized_start=850
+  _globals['_COMMITRESPONSE']._serialized_end=1008
+  _globals['_CONFLICTINGVARIABLE']._serialized_start=1010
+  _globals['_CONFLICTINGVARIABLE']._serialized_end=1091
+  _globals['_LISTVARIABLESREQUEST']._serialized_start=1093
+  _globals['_LISTVARIABLESREQUEST']._serialized_end=1213
+  _globals['_LISTVARIABLESRESPONSE']._serialized_start=1215
+  _globals['_LISTVARIABLESRESPONSE']._serialized_end=1342
+  _globals['_STM']._serialized_start=1428
+  _globals['_STM']._serialized_end=1675
 # @@protoc_insertion_point(module_scope)

@@ -75,18 +75,20 @@ class VariableWrite(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., delete: bool = ..., codec: _Optional[_Union[Codec, str]] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
-    __slots__ = ("context", "namespace", "comparisons", "writes", "fence")
+    __slots__ = ("context", "namespace", "comparisons", "writes", "fence", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     COMPARISONS_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     comparisons: _containers.RepeatedCompositeFieldContainer[Comparison]
     writes: _containers.RepeatedCompositeFieldContainer[VariableWrite]
     fence: _common_pb2.Fence
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., comparisons: _Optional[_Iterable[_Union[Comparison, _Mapping[str, _Any]]]] = ..., writes: _Optional[_Iterable[_Union[VariableWrite, _Mapping[str, _Any]]]] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., comparisons: _Optional[_Iterable[_Union[Comparison, _Mapping[str, _Any]]]] = ..., writes: _Optional[_Iterable[_Union[VariableWrite, _Mapping[str, _Any]]]] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class CommitResponse(_message.Message):
     __slots__ = ("header", "committed", "conflicts", "conflicts_total")

@@ -76,8 +76,15 @@ impl State {
             "get_state" => {
                 let (value, mod_revision) = self.value(&seen.request::<v1::GetStateRequest>().name);
                 let found = mod_revision != 0;
-                v1::GetStateResponse { header, found, value, mod_revision, is_object_gone: false }
-                    .encode_to_vec()
+                v1::GetStateResponse {
+                    header,
+                    found,
+                    value,
+                    mod_revision,
+                    is_object_gone: false,
+                    ..Default::default()
+                }
+                .encode_to_vec()
             }
             "set_state" => self.set(seen.request()).encode_to_vec(),
             "get_variables" => {

@@ -3,8 +3,10 @@
 
 mod creators;
 mod exclusive;
+mod expiring;
 mod locks;
 mod masters;
+mod nested;
 mod readers;
 pub(crate) mod removers;
 pub(crate) mod stored;
@@ -88,9 +90,11 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
         shared.start(80 + number, random, locks::hold);
         shared.start(90 + number, random, locks::share);
     }
+    shared.start(29, random, nested::nest);
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
+        shared.start(55 + number, random, expiring::write);
         shared.start(REMOVERS_FROM + number, random, removers::remove);
         // With the deliberate bug `RevisionPerEntry`, two uploads could get the same id. A node would then fail and end
         // the simulation before another check could detect the bug. So start no upload clients in that case.

@@ -8,6 +8,7 @@ mod acknowledged_writes_survive;
 mod committed_by_a_majority;
 mod connected_majority_serves;
 mod ended_leases_stay_ended;
+mod every_fence_holds;
 mod exclusive_claims;
 mod fenced_writes_are_the_owners;
 mod fences_rise;
@@ -30,6 +31,7 @@ mod slow_majority_commits;
 mod stored_objects_are_whole;
 mod tenure;
 mod transactions_are_isolated;
+mod values_last_their_lifetime;
 mod verdict_is_true;
 mod watches_catch_up;
 mod watches_complete;
@@ -78,6 +80,7 @@ invariants![
     committed_by_a_majority,
     connected_majority_serves,
     ended_leases_stay_ended,
+    every_fence_holds,
     exclusive_claims,
     fenced_writes_are_the_owners,
     fences_rise,
@@ -99,6 +102,7 @@ invariants![
     slow_majority_commits,
     stored_objects_are_whole,
     transactions_are_isolated,
+    values_last_their_lifetime,
     verdict_is_true,
     watches_catch_up,
     watches_complete,

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_machine::{Command, Event, Reply, fenced, values};
+use holdfast_machine::fences::Data;
+use holdfast_machine::{Event, Reply, values};
 
 use crate::{Answer, History};
 
@@ -19,27 +20,26 @@ struct Writes {
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut writes: BTreeMap<(&str, &[u8]), Writes> = BTreeMap::new();
     for call in &history.calls {
-        let (Command::State(command)
-        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. })) =
-            &call.command
-        else {
-            continue;
-        };
+        let Some(Data::State(command)) = call.command.data() else { continue };
         let (values::Command::Set { name, value, .. }
-        | values::Command::Create { name, value, .. }) = command
+        | values::Command::Create { name, value, .. }
+        | values::Command::Expiring {
+            name,
+            write: values::Write::Set { value, .. } | values::Write::Create { value, .. },
+            ..
+        }) = command
         else {
             continue;
         };
         let writes = writes.entry((name, value)).or_default();
         match &call.answer {
-            Answer::Reply {
-                reply: Reply::State(reply) | Reply::Fenced(fenced::Reply::State(reply)),
-                ..
-            } => {
-                if let values::Reply::Written { written: true, mod_revision, .. }
-                | values::Reply::Created { created: true, mod_revision, .. } = reply
+            Answer::Reply { reply, .. } => {
+                if let Reply::State(
+                    values::Reply::Written { written: true, mod_revision, .. }
+                    | values::Reply::Created { created: true, mod_revision, .. },
+                ) = reply.clone().unfenced()
                 {
-                    writes.told.push(*mod_revision);
+                    writes.told.push(mod_revision);
                 }
             }
             Answer::Unknown => writes.unknown += 1,

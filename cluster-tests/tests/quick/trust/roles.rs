@@ -20,7 +20,7 @@ const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource GetMove \
     ListContests ListRemovedObjects ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \
-    EditState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
+    EditState CommitState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \
     StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects \
     RemoveObject RemoveChangeSource RemoveMaster BeginMove AnswerMoves";
@@ -32,7 +32,7 @@ fn calls() -> std::collections::BTreeMap<&'static str, bool> {
         ($kind:ident $path:literal $($rest:tt)*) => {
             calls.insert(
                 &$path["/holdfast.".len()..],
-                matches!(stringify!($kind), "piped" | "single"),
+                matches!(stringify!($kind), "piped" | "single" | "twin"),
             );
         };
     }

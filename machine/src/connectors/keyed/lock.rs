@@ -124,9 +124,13 @@ impl Lock {
                 let lost = || Refusal::LockLost { lock: self.name.clone(), token };
                 let holder = locks::lease_of(txn.view(), &self.namespace, &self.name, token)?;
                 let lease = holder.ok_or_else(lost)?;
-                match leases::named(txn.view(), lease)?.instance == OWN {
-                    true => masters::expire(txn, lease)?,
-                    false => _ = self.command(lease).apply(txn, context)?,
+                let row = leases::named(txn.view(), lease)?;
+                if row.instance == OWN {
+                    masters::close(txn, lease, &row)?;
+                } else {
+                    // The holder is a client with a session, so the caller is somebody else.
+                    let (namespace, name) = (self.namespace.clone(), self.name.clone());
+                    locks::Command::Revoke { namespace, name, token }.apply(txn, context)?;
                 }
                 Ok(LockOutcome::Released)
             }

@@ -3,6 +3,7 @@
 pub mod changesources;
 pub(crate) mod claims;
 pub mod contests;
+pub(crate) mod fence;
 pub(crate) mod groups;
 pub(crate) mod leases;
 pub mod locks;

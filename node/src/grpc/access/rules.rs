@@ -90,7 +90,7 @@ rules! { r:
     LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest
         => only(Reader).within(&r.namespace);
 
-    SetStateRequest, DeleteStateRequest, EditStateRequest, AskToCreateRequest,
+    SetStateRequest, DeleteStateRequest, EditStateRequest, CommitStateRequest, AskToCreateRequest,
     FindMasterIdRequest, OpenLeaseRequest, OpenLockLeaseRequest, FindChangeSourceIdRequest,
     SetGroupRequest, LeaseIdsRequest, SaveObjectsRequest, OpenUploadRequest, RemoveObjectsRequest
         => write(&r.namespace, r.context);

@@ -3,8 +3,9 @@
 //! The state machine checks the lists in write requests again, and returns the same refusals.
 
 use holdfast_machine::limits::{
-    CHUNKS_PER_OBJECT_MAX, CREDENTIAL_NAMESPACES_MAX, IMPORT_ROWS_MAX, METADATA_ENTRIES_MAX,
-    NAMES_PER_GET_MAX, OBJECTS_PER_REQUEST_MAX, TRANSACTION_KEYS_MAX,
+    CHUNKS_PER_OBJECT_MAX, COMMIT_STEPS_MAX, CREDENTIAL_NAMESPACES_MAX, FENCES_MAX,
+    IMPORT_ROWS_MAX, METADATA_ENTRIES_MAX, NAMES_PER_GET_MAX, OBJECTS_PER_REQUEST_MAX,
+    TRANSACTION_KEYS_MAX,
 };
 use holdfast_machine::locks::SLOTS_MAX;
 use holdfast_machine::trust::Denial;
@@ -13,7 +14,7 @@ use tonic::Status;
 
 use super::count::Excess;
 use crate::request::node::Node;
-use Refuse::{BadRequest, Namespaces, OutOfBounds, TooManyKeys};
+use Refuse::{BadRequest, Namespaces, OutOfBounds, TooLarge};
 
 /// Maximum number of ids per load.
 const IDS_PER_LOAD_MAX: u64 = 65_536;
@@ -30,13 +31,14 @@ const OTHER_ITEMS: u64 = 4096;
 const OTHER_ITEM_BYTES: u64 = 24;
 
 /// The lists that have a specific limit. Names are relative to `holdfast.v1`.
-const LIMITS: [(&str, u64, Refuse); 17] = [
+const LIMITS: [(&str, u64, Refuse); 18] = [
     ("GetStateManyRequest.names", NAMES_PER_GET_MAX as u64, BadRequest),
+    ("CommitStateRequest.steps", COMMIT_STEPS_MAX as u64, TooLarge(Field::Steps)),
     ("ImportRequest.rows", IMPORT_ROWS_MAX, OutOfBounds(Field::Rows, 1)),
     ("AcquireRequest.slot_names", SLOTS_MAX, OutOfBounds(Field::Slots, 1)),
-    ("GetVariablesRequest.keys", TRANSACTION_KEYS_MAX as u64, TooManyKeys),
-    ("CommitRequest.comparisons", TRANSACTION_KEYS_MAX as u64, TooManyKeys),
-    ("CommitRequest.writes", TRANSACTION_KEYS_MAX as u64, TooManyKeys),
+    ("GetVariablesRequest.keys", TRANSACTION_KEYS_MAX as u64, TooLarge(Field::Keys)),
+    ("CommitRequest.comparisons", TRANSACTION_KEYS_MAX as u64, TooLarge(Field::Keys)),
+    ("CommitRequest.writes", TRANSACTION_KEYS_MAX as u64, TooLarge(Field::Keys)),
     ("SaveObjectsRequest.objects", OBJECTS_PER_REQUEST_MAX, OutOfBounds(Field::Objects, 1)),
     ("StagedObjects.objects", OBJECTS_PER_REQUEST_MAX, OutOfBounds(Field::Objects, 1)),
     ("StagedObject.chunks", CHUNKS_PER_OBJECT_MAX, OutOfBounds(Field::Chunks, 0)),
@@ -49,6 +51,8 @@ const LIMITS: [(&str, u64, Refuse); 17] = [
     (".holdfast.peer.v1.EventsRequest.events", EVENTS_MAX, BadRequest),
     (".holdfast.peer.v1.FailOver.to", HEIRS_MAX, BadRequest),
 ];
+/// The limit of every list with this name.
+const FENCES: (&str, u64, Refuse) = ("fences", FENCES_MAX, OutOfBounds(Field::Fences, 0));
 const METADATA: Refuse = OutOfBounds(Field::MetadataEntries, 0);
 
 /// The maximum length of one list field, and the error for exceeding it.
@@ -66,7 +70,8 @@ enum Refuse {
     BadRequest,
     /// `Refusal::OutOfBounds` for this field. The number is the minimum list length, which the error also states.
     OutOfBounds(Field, u64),
-    TooManyKeys,
+    /// `Refusal::TransactionTooLarge` for this field.
+    TooLarge(Field),
     Namespaces,
 }
 
@@ -74,7 +79,8 @@ impl Limit {
     /// The limit of `field` in the message type whose full name is `message`.
     pub(super) fn of(message: &str, field: &str) -> Limit {
         let name = format!("{}.{field}", message.trim_start_matches(".holdfast.v1."));
-        let row = LIMITS.iter().find(|row| row.0 == name);
+        let row =
+            LIMITS.iter().find(|row| row.0 == name).or((field == FENCES.0).then_some(&FENCES));
         Limit {
             name: field.to_owned(),
             items_max: row.map(|row| row.1),
@@ -95,7 +101,7 @@ pub(super) fn refusal(node: &Node, excess: &Excess) -> Status {
         BadRequest => return node.bad_request(excess.to_string()),
         Namespaces => return node.denied(&Denial::BadNamespaces),
         OutOfBounds(field, min) => Refusal::OutOfBounds { field, actual, min, max: allowed },
-        TooManyKeys => Refusal::TransactionTooLarge { field: Field::Keys, actual, allowed },
+        TooLarge(field) => Refusal::TransactionTooLarge { field, actual, allowed },
     };
     node.refused_now(&refusal)
 }

@@ -38,6 +38,9 @@ use count::{Excess, Shape};
 /// Maximum request size of the service `Stm`, in bytes. It is above the limit for a transaction, so that an oversized
 /// transaction is still decoded, and gets a refusal that states its size and the limit.
 pub(super) const STM_BYTES_MAX: usize = DECODE_BYTES_MAX;
+/// The commits outside the service `Stm`, which may be as large.
+pub(super) const STRICT_COMMIT: &str = "/holdfast.v1.Strict/Commit";
+pub(super) const COMMIT_STATE: &str = "/holdfast.v1.State/CommitState";
 /// Maximum request size of the other client services, in bytes. This is gRPC's default.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Requests up to this many bytes are scanned on an async worker thread, which takes a few milliseconds at most. Larger
@@ -148,6 +151,8 @@ fn screens() -> HashMap<String, Screen> {
             for method in &service.method {
                 let path = format!("/{name}/{}", method.name());
                 let (role, shape) = (roles.get(&path), Shape::of(method.input_type(), &types));
+                let is_commit = path == STRICT_COMMIT || path == COMMIT_STATE;
+                let bytes_max = if is_commit { STM_BYTES_MAX } else { bytes_max };
                 screens.insert(path, Screen { role: role.copied(), shape, bytes_max });
             }
         }

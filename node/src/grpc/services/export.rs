@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use holdfast_machine::fences::Write;
 use holdfast_machine::import::{self, Row};
 use holdfast_machine::{State, changesources, masters, values};
 use holdfast_proto::v1;
@@ -26,12 +27,14 @@ pub(super) async fn export(call: Call, request: v1::ExportRequest) -> Result<Exp
 }
 
 pub(super) async fn import(call: Call, request: v1::ImportRequest) -> Result<v1::ImportResponse> {
+    call.check_twin(&request)?;
     let rows: Option<Vec<_>> = request.rows.into_iter().map(from_wire).collect();
     let rows = rows.ok_or_else(|| call.node.bad_request("rows: a row is empty"))?;
     let command = import::Command { namespace: namespace(request.namespace), rows };
     let timeout = call.deadline().saturating_duration_since(runtime::now());
     yield_to_store(|| call.node.store.is_behind(), timeout).await;
-    let (import::Reply { written }, header) = call.write(request.context, command).await?;
+    let (import::Reply { written }, header) =
+        call.write_fenced(request.context, None, request.fences, Write::Import(command)).await?;
     Ok(v1::ImportResponse { header, written })
 }
 
@@ -64,9 +67,11 @@ async fn send_rows(feed: Feed<v1::ExportResponse>, state: State, namespace: Stri
             rows.add(to_wire(Row::Object { id, name, class_name })).await?;
             let mut after = String::new();
             while let Some(page) = node.checked(values::list(state, namespace, id, &after, 0))? {
-                for values::Listed { name, value, .. } in page.items {
+                for values::Listed { name, value, remaining_ms, .. } in page.items {
                     after.clone_from(&name);
-                    rows.add(to_wire(Row::Item { object, name, value: value.into() })).await?;
+                    let row =
+                        Row::item(object, name, value.into(), node.remaining_ms(remaining_ms));
+                    rows.add(to_wire(row)).await?;
                 }
                 if !page.more {
                     break;
@@ -81,6 +86,7 @@ async fn send_rows(feed: Feed<v1::ExportResponse>, state: State, namespace: Stri
 
 fn to_wire(row: Row) -> v1::Row {
     use v1::row::Row as Wire;
+    let remaining_ms = row.remaining_ms();
     let row = match row {
         Row::Master { id, name, last_active_ms } => {
             Wire::Master(v1::MasterRow { master_id: id, name, last_active_ms })
@@ -91,8 +97,13 @@ fn to_wire(row: Row) -> v1::Row {
         Row::Object { id, name, class_name } => {
             Wire::Object(v1::ObjectItem { object_id: id, name, class_name })
         }
-        Row::Item { object, name, value } => {
-            Wire::State(v1::StateRow { object_id: object, name, value: value.to_vec() })
+        Row::Item { object, name, value } | Row::ExpiringItem { object, name, value, .. } => {
+            Wire::State(v1::StateRow {
+                object_id: object,
+                name,
+                value: value.to_vec(),
+                remaining_ms,
+            })
         }
     };
     v1::Row { row: Some(row) }
@@ -111,8 +122,8 @@ fn from_wire(row: v1::Row) -> Option<Row> {
         Wire::Object(v1::ObjectItem { object_id: id, name, class_name }) => {
             Row::Object { id, name, class_name }
         }
-        Wire::State(v1::StateRow { object_id: object, name, value }) => {
-            Row::Item { object, name, value: value.into() }
+        Wire::State(v1::StateRow { object_id: object, name, value, remaining_ms }) => {
+            Row::item(object, name, value.into(), remaining_ms)
         }
     })
 }

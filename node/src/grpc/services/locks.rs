@@ -1,5 +1,6 @@
 //! The service `Locks`.
 
+use holdfast_machine::level;
 use holdfast_machine::locks::{self, Command, Party, Reply, Requester, Slots, Want};
 use holdfast_proto::v1;
 
@@ -52,7 +53,11 @@ pub(super) async fn release_lock(
     request: v1::ReleaseLockRequest,
 ) -> Result<v1::ReleaseLockResponse> {
     let v1::ReleaseLockRequest { context, name, token, .. } = request;
-    let command = Command::Release { namespace: namespace(request.namespace), name, token };
+    let namespace = namespace(request.namespace);
+    let command = match !request.by_holder && call.has_level(level::FENCE_LISTS).await? {
+        true => Command::Revoke { namespace, name, token },
+        false => Command::Release { namespace, name, token },
+    };
     let (reply, header) = call.write(context, command).await?;
     let Reply::Released(released) = reply else {
         return Err(unexpected(reply));

@@ -16,6 +16,7 @@ mod attach;
 mod backups;
 mod changesources;
 mod cluster;
+mod commit;
 mod download;
 mod export;
 pub(crate) mod feed;
@@ -31,6 +32,7 @@ mod removal;
 mod seeds;
 mod state;
 mod stm;
+mod strict;
 mod trust;
 mod upload;
 pub(crate) mod waiting;
@@ -48,8 +50,8 @@ use self::{
     backups as backups_server, changesources as change_sources_server, cluster as cluster_server,
     locks as locks_server, masters as masters_server, moves as moves_server,
     objects as objects_server, pipeline as pipeline_server, removal as removal_server,
-    seeds as seeds_server, state as state_server, stm as stm_server, trust as trust_server,
-    watch as watch_server,
+    seeds as seeds_server, state as state_server, stm as stm_server, strict as strict_server,
+    trust as trust_server, watch as watch_server,
 };
 use super::access::guard::guarded;
 use super::call::{Call, Result};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_machine::fences::Write;
 use holdfast_machine::removal::{self, Command, Reply, Target};
 use holdfast_machine::{Event, limits, values};
 use holdfast_proto::v1;
@@ -13,9 +14,12 @@ pub(super) async fn remove_object(
     call: Call,
     request: v1::RemoveObjectRequest,
 ) -> Result<v1::RemoveObjectResponse> {
+    call.check_twin(&request)?;
     let target = Target::Object { id: request.object_id, force: request.force };
     let command = Command { namespace: namespace(request.namespace), target };
-    let (_, header) = call.write(request.context, command).await?;
+    let write = Write::Removal(command);
+    let (_, header) =
+        call.write_fenced::<Reply>(request.context, None, request.fences, write).await?;
     Ok(v1::RemoveObjectResponse { header })
 }
 

@@ -1,14 +1,15 @@
 //! The service `State`.
 
-use holdfast_machine::changesources::Fence;
-use holdfast_machine::values::{self, Command, Reply};
-use holdfast_machine::{Bytes, Edit, Refusal, State, creators, fenced, limits, removal};
+use holdfast_machine::fences::Write;
+use holdfast_machine::values::{self, Command, Lifetime, Reply};
+use holdfast_machine::{Bytes, Edit, Refusal, State, creators, level, limits, removal};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ask_to_create_response, keep_creating_response};
 use tonic::Status;
 
+pub(super) use super::commit::commit_state;
 pub(super) use super::export::{ExportStream, export, import};
-use crate::grpc::call::{Call, Header, Result, namespace, or_default};
+use crate::grpc::call::{Call, Result, namespace, or_default};
 use crate::grpc::connector::unexpected;
 
 /// The namespace, the object and the name of a value.
@@ -52,10 +53,17 @@ pub(super) async fn get_state(
                 || removal::is_object_underway(&state, &namespace, request.object_id);
             v1::GetStateResponse { header, is_object_gone, ..Default::default() }
         }
-        Some(values::Found { value, mod_revision }) => {
+        Some(values::Found { value, mod_revision, remaining_ms }) => {
             call.check_response(value.len())?;
             let value = value.to_vec();
-            v1::GetStateResponse { header, found: true, value, mod_revision, is_object_gone: false }
+            v1::GetStateResponse {
+                header,
+                found: true,
+                value,
+                mod_revision,
+                is_object_gone: false,
+                remaining_ms: call.node.remaining_ms(remaining_ms),
+            }
         }
     })
 }
@@ -69,7 +77,7 @@ pub(super) async fn get_state_many(
     let found = call.node.checked(values::get_many(&state, &namespace, object, &request.names))?;
     let found = found.ok_or_else(|| unknown_object(&call, object, &state))?;
     call.check_response(found.iter().map(|it| it.value.len()).sum())?;
-    let items = found.iter().map(item).collect();
+    let items = found.iter().map(|it| item(&call, it)).collect();
     Ok(v1::GetStateManyResponse { header: call.header(&state), items })
 }
 
@@ -77,12 +85,20 @@ pub(super) async fn set_state(
     call: Call,
     request: v1::SetStateRequest,
 ) -> Result<v1::SetStateResponse> {
+    call.check_twin(&request)?;
     let key = (namespace(request.namespace), request.object_id, request.name);
     let ((namespace, object, name), value) = (key.clone(), request.value.into());
-    let (if_revision, fence) = (request.if_revision, claim(request.fence.as_ref()));
+    let (if_revision, fence) = (request.if_revision, None);
     let command =
         Command::Set { namespace, object, name, value, if_revision, fence, noted_revision: None };
-    let (reply, header) = write(&call, request.context, request.fence, command).await?;
+    // Below that level no value has a lifetime to keep, and a request that gives one is refused.
+    let keeps = request.keep_lifetime
+        && (request.expire_ms > 0 || call.has_level(level::LIFETIMES).await?);
+    let lifetime = if keeps { Lifetime::Keep } else { Lifetime::Replace };
+    let command = command.with_lifetime(lifetime(expire_ms(request.expire_ms)));
+    let (reply, header) = call
+        .write_fenced(request.context, request.fence, request.fences, Write::State(command))
+        .await?;
     let Reply::Written { written, mod_revision, found, value } = reply else {
         return Err(unexpected(reply));
     };
@@ -97,11 +113,15 @@ pub(super) async fn create_state(
     call: Call,
     request: v1::CreateStateRequest,
 ) -> Result<v1::CreateStateResponse> {
+    call.check_twin(&request)?;
     let key = (namespace(request.namespace), request.object_id, request.name);
     let ((namespace, object, name), value) = (key.clone(), request.value.into());
-    let fence = claim(request.fence.as_ref());
+    let fence = None;
     let command = Command::Create { namespace, object, name, value, fence, token: request.token };
-    let (reply, header) = write(&call, request.context, request.fence, command).await?;
+    let command = command.with_lifetime(Lifetime::Keep(expire_ms(request.expire_ms)));
+    let (reply, header) = call
+        .write_fenced(request.context, request.fence, request.fences, Write::State(command))
+        .await?;
     let Reply::Created { created, mod_revision, value } = reply else {
         return Err(unexpected(reply));
     };
@@ -157,20 +177,27 @@ pub(super) async fn delete_state(
     call: Call,
     request: v1::DeleteStateRequest,
 ) -> Result<v1::DeleteStateResponse> {
+    call.check_twin(&request)?;
+    if let Some(revision) = request.if_revision {
+        return super::commit::delete_if(call, request, revision).await;
+    }
     let v1::DeleteStateRequest { object_id: object, name, .. } = request;
-    let (namespace, fence) = (namespace(request.namespace), claim(request.fence.as_ref()));
+    let (namespace, fence) = (namespace(request.namespace), None);
     let command = Command::Delete { namespace, object, name, fence };
-    let (reply, header) = write(&call, request.context, request.fence, command).await?;
+    let (reply, header) = call
+        .write_fenced(request.context, request.fence, request.fences, Write::State(command))
+        .await?;
     let Reply::Deleted(deleted) = reply else {
         return Err(unexpected(reply));
     };
-    Ok(v1::DeleteStateResponse { header, deleted })
+    Ok(v1::DeleteStateResponse { header, deleted, ..Default::default() })
 }
 
 pub(super) async fn edit_state(
     call: Call,
     request: v1::EditStateRequest,
 ) -> Result<v1::EditStateResponse> {
+    call.check_twin(&request)?;
     use v1::edit_state_request::Edit as Asked;
     let edit = match request.edit {
         Some(Asked::Add(added)) => Edit::Add(added),
@@ -178,9 +205,12 @@ pub(super) async fn edit_state(
         None => return Err(call.node.bad_request("edit: there is none")),
     };
     let (object, name) = (request.object_id, request.name);
-    let (namespace, fence) = (namespace(request.namespace), claim(request.fence.as_ref()));
+    let (namespace, fence) = (namespace(request.namespace), None);
     let command = Command::Edit { namespace, object, name, edit, fence };
-    let (reply, header) = write(&call, request.context, request.fence, command).await?;
+    let command = command.with_lifetime(Lifetime::Keep(expire_ms(request.expire_ms)));
+    let (reply, header) = call
+        .write_fenced(request.context, request.fence, request.fences, Write::State(command))
+        .await?;
     let Reply::Edited { mod_revision, length, sum } = reply else {
         return Err(unexpected(reply));
     };
@@ -207,28 +237,25 @@ pub(super) async fn list_state(
     call: Call,
     request: v1::ListStateRequest,
 ) -> Result<v1::ListStateResponse> {
+    call.check_twin(&request)?;
     let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
     let (object, limit) = (request.object_id, page_limit(request.limit));
-    let page = values::list(&state, &namespace, object, &request.after_name, limit);
+    let page = values::list_prefix(
+        &state,
+        &namespace,
+        object,
+        &request.prefix,
+        &request.after_name,
+        limit,
+    );
     let page = call.node.checked(page)?.ok_or_else(|| unknown_object(&call, object, &state))?;
-    let items = page.items.iter().map(item).collect();
+    let items = page.items.iter().map(|it| item(&call, it)).collect();
     call.sized(v1::ListStateResponse { header: call.header(&state), items, more: page.more })
 }
 
-fn write(
-    call: &Call,
-    context: Option<v1::WriteContext>,
-    fence: Option<v1::Fence>,
-    command: Command,
-) -> impl Future<Output = Result<(Reply, Header)>> {
-    call.write_fenced(context, fence, fenced::Write::State(command))
-}
-
-/// Converts a change source's fence from protobuf. Returns `None` for a lock's fence; see [`Call::write_fenced`].
-fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
-    fence
-        .filter(|fence| fence.lock.is_empty())
-        .map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
+/// The lifetime that a request asks for. On the wire, 0 means none.
+pub(super) fn expire_ms(asked: u64) -> Option<u64> {
+    (asked > 0).then_some(asked)
 }
 
 /// After another write has won a race for `key`, returns the winner's value and whether the key still exists.
@@ -270,11 +297,12 @@ fn unknown_object(call: &Call, id: i64, state: &State) -> Status {
     call.node.refused(&Refusal::UnknownObject { id }, state.header().revision)
 }
 
-fn item(listed: &values::Listed<'_>) -> v1::StateItem {
+fn item(call: &Call, listed: &values::Listed<'_>) -> v1::StateItem {
     v1::StateItem {
         name: listed.name.clone(),
         value: listed.value.to_vec(),
         mod_revision: listed.mod_revision,
+        remaining_ms: call.node.remaining_ms(listed.remaining_ms),
     }
 }
 

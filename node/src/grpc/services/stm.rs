@@ -1,7 +1,7 @@
 //! The service `Stm`.
 
 use holdfast_machine::stm::{self, Codec, Comparison, Found, Listed, Reply, Write};
-use holdfast_machine::{Bytes, Field, Refusal, State, fenced, limits};
+use holdfast_machine::{Bytes, Field, Refusal, State, fences, limits};
 use holdfast_proto::v1;
 
 use super::feed::{self, Feed};
@@ -38,6 +38,7 @@ pub(super) async fn get_variables(
 }
 
 pub(super) async fn commit(call: Call, request: v1::CommitRequest) -> Result<v1::CommitResponse> {
+    call.check_twin(&request)?;
     let namespace = namespace(request.namespace);
     let comparisons = request.comparisons.into_iter().map(|comparison| Comparison {
         key: comparison.key.into(),
@@ -50,8 +51,9 @@ pub(super) async fn commit(call: Call, request: v1::CommitRequest) -> Result<v1:
         request.writes.into_iter().enumerate().map(write_from_wire).collect();
     let writes = writes.map_err(|message| call.node.bad_request(message))?;
     let write =
-        fenced::Write::Stm(stm::Command { namespace: namespace.clone(), comparisons, writes });
-    let (reply, header) = call.write_fenced(request.context, request.fence, write).await?;
+        fences::Write::Stm(stm::Command { namespace: namespace.clone(), comparisons, writes });
+    let (reply, header) =
+        call.write_fenced(request.context, request.fence, request.fences, write).await?;
     let (conflicts, conflicts_total) = match reply {
         Reply::Committed => (Vec::new(), 0),
         Reply::Conflict { failed, total } => {

@@ -1,6 +1,7 @@
 //! Estimates how much quota and disk space a request needs.
 
-use holdfast_machine::{Command, Purpose, Request, State, claimed, fenced, keyed, stm, values};
+use holdfast_machine::fences::Data;
+use holdfast_machine::{Command, Purpose, Request, State, keyed, stm, values};
 
 /// An estimate of the quota and the disk space that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,49 +29,46 @@ impl<'a> Demand<'a> {
 
 /// For a command that writes a value or a variable, returns how many bytes of the old value are rewritten.
 fn overwrite(command: &Command, state: &State) -> Option<usize> {
-    match command {
-        Command::State(command)
-        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) => {
-            match command {
-                values::Command::Set { .. } | values::Command::Create { .. } => Some(0),
-                values::Command::Edit { namespace, object, name, .. } => {
-                    // Ignore an unreadable row here. Applying the request reports the error.
-                    let found = values::get(state, namespace, *object, name).unwrap_or(None);
-                    Some(found.map_or(0, |found| found.value.len()))
-                }
-                values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
-            }
-        }
-        Command::Keyed(command) => match &command.write {
-            keyed::Write::Value(value) | keyed::Write::Claimed { value, .. } => {
-                (!value.deletes).then_some(0)
-            }
+    if let Command::Keyed(command) = command {
+        return match &command.write {
+            keyed::Write::Value(value)
+            | keyed::Write::Claimed { value, .. }
+            | keyed::Write::Expiring { value, .. } => (!value.deletes).then_some(0),
             keyed::Write::Lock(_) => None,
+            keyed::Write::Commit(keyed) => keyed.commit.put_objects().next().map(|_| 0),
+        };
+    }
+    match command.data()? {
+        Data::State(command) => match command {
+            values::Command::Edit { namespace, object, name, .. }
+            | values::Command::Expiring {
+                namespace,
+                object,
+                name,
+                write: values::Write::Edit(_),
+                ..
+            } => {
+                // Ignore an unreadable row here. Applying the request reports the error.
+                let found = values::get(state, namespace, *object, name).unwrap_or(None);
+                Some(found.map_or(0, |found| found.value.len()))
+            }
+            values::Command::Set { .. }
+            | values::Command::Create { .. }
+            | values::Command::Expiring { .. } => Some(0),
+            values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
         },
-        Command::Stm(commit)
-        | Command::Fenced(fenced::Command { write: fenced::Write::Stm(commit), .. })
-        | Command::Claimed(claimed::Command { commit, .. }) => {
+        Data::Commit(commit) => commit.put_objects().next().map(|_| 0),
+        Data::Stm(commit) => {
             let is_put = |write| matches!(write, &stm::Write::Put { .. });
             commit.writes.iter().any(is_put).then_some(0)
         }
-        Command::Session(_)
-        | Command::Masters(_)
-        | Command::ChangeSources(_)
-        | Command::Creators(_)
-        | Command::Import(_)
-        | Command::Objects(_)
-        | Command::Level(_)
-        | Command::Locks(_)
-        | Command::Backups(_)
-        | Command::Trust(_)
-        | Command::Removal(_)
-        | Command::Moves(_) => None,
+        Data::Removal(_) | Data::Import(_) | Data::Objects(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::{Edit, Entry, LogPosition, Origin, Payload, sessions};
+    use holdfast_machine::{Edit, Entry, LogPosition, Origin, Payload, claimed, fenced, sessions};
 
     use super::*;
 

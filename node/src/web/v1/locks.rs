@@ -113,12 +113,13 @@ pub(super) async fn renew(call: Call) -> Result<Response> {
 pub(super) async fn release(call: Call) -> Result<Response> {
     let (target, token) = (Target::of(&call)?, fence(&call.query)?);
     let (namespace, name) = (call.namespace.clone(), target.name.clone());
-    let request = v1::ReleaseLockRequest { context: None, namespace, name, token };
+    let request =
+        v1::ReleaseLockRequest { context: None, namespace, name, token, ..Default::default() };
     call.pass(call.rule("ReleaseLock", &request).as_ref()).await?;
     let written = call.write(target.write(LockWrite::Release { token })).await;
     let written = written
         .map_err(|it| if it.reason() == Reason::LockLost { target.lost(token) } else { it })?;
-    Ok(written.respond(target.answer((of_lock(written.outcome)?, written.revision))))
+    Ok(written.respond(target.answer((of_lock(&written.outcome)?, written.revision))))
 }
 
 /// The access rule for reading one lock.
@@ -149,7 +150,7 @@ impl Target {
     async fn send(&self, owner: Option<u64>, write: LockWrite) -> Result<Progress> {
         let written = self.api.write(owner, self.write(write), self.timeout_ms).await;
         let (reply, revision) = written.map_err(Error::after_a_write)?;
-        Ok((of_lock(reply.outcome)?, revision))
+        Ok((of_lock(&reply.outcome)?, revision))
     }
 
     /// Returns the outcome of taking or renewing a lock. A replayed outcome may be stale, so it renews the lease first.
@@ -159,7 +160,7 @@ impl Target {
         written: &Written,
         ttl_ms: Option<u64>,
     ) -> Result<Progress> {
-        let outcome = of_lock(written.outcome)?;
+        let outcome = of_lock(&written.outcome)?;
         if let LockOutcome::Held { lease, .. } | LockOutcome::Waiting { lease, .. } = outcome
             && written.is_repeat
         {
@@ -251,11 +252,11 @@ impl Drop for Cleanup {
     }
 }
 
-fn of_lock(outcome: Outcome) -> Result<LockOutcome> {
-    match outcome {
-        Outcome::Lock(outcome) => Ok(outcome),
-        Outcome::Value(other) => Err(Error::bug(format!("a write to a lock gave {other:?}"))),
-    }
+fn of_lock(outcome: &Outcome) -> Result<LockOutcome> {
+    let Outcome::Lock(outcome) = outcome else {
+        return Err(Error::bug(format!("a write to a lock gave {outcome:?}")));
+    };
+    Ok(*outcome)
 }
 
 fn ttl_ms(query: &Query) -> Result<Option<u64>> {

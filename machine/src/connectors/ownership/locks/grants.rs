@@ -4,11 +4,11 @@
 //! To maintain this invariant, every change to a lock's holders or queue ends with [`settle`].
 
 use super::parties::{self, Role};
-use super::queue_length;
 use super::rows::{
     self, CAPACITIES, Capacity, GRANTS, Grant, HELD, Key, LOCKS, Lock, PARTIES, Party, QUEUES,
 };
 use super::want::{self, Want};
+use super::{lost, queue_length};
 use crate::base::fault::{Fault, Stop};
 #[cfg(feature = "plant")]
 use crate::base::plant::{self, Plant};
@@ -279,6 +279,26 @@ fn free(txn: &mut Txn<'_>, key: Key<'_>, slot: u64, lease: u64) -> Result<(), Fa
     settle(txn, key)
 }
 
+/// Like [`free_all`], for a lease that its holder has not closed. Its grants are lost.
+pub(crate) fn lose_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result<(), Fault> {
+    let held: Vec<_> = HELD.scan(txn.view(), lease).collect::<Result<_, _>>()?;
+    for ((_, name), slot) in held {
+        let missing = Fault::Contradiction { what: "no grant for the lock's slot", id: slot };
+        let grant = GRANTS.get(txn.view(), (namespace, name.as_str(), slot))?.ok_or(missing)?;
+        lost::note(txn, grant.token)?;
+    }
+    free_all(txn, namespace, lease)
+}
+
+/// Like [`release`], for a caller that is not the holder. The grant is lost.
+pub(super) fn revoke(txn: &mut Txn<'_>, key: Key<'_>, token: u64) -> Result<bool, Fault> {
+    let was_held = release(txn, key, token)?;
+    if was_held {
+        lost::note(txn, token)?;
+    }
+    Ok(was_held)
+}
+
 /// Releases all locks of a lease that is ending, and removes the lease from all lock queues.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result<(), Fault> {
     for name in QUEUES.awaited(txn.view(), lease)? {
@@ -292,16 +312,40 @@ pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result
 }
 
 /// Refuses a write unless `token` is the fencing token of a current holder of the lock.
-pub(crate) fn check(view: View<'_>, namespace: &str, name: &str, token: u64) -> Result<(), Stop> {
+pub(crate) fn check(
+    view: View<'_>,
+    namespace: &str,
+    name: &String,
+    token: u64,
+) -> Result<(), Stop> {
+    match fate(view, (namespace, name), token)? {
+        Fate::Held => Ok(()),
+        Fate::Lost | Fate::Released => Err(Refusal::LockLost { lock: name.clone(), token }.into()),
+    }
+}
+
+/// What has become of a grant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Held,
+    /// It has ended in any other way than by its holder's release.
+    Lost,
+    /// Its holder has released it, or the cluster does not remember it.
+    Released,
+}
+
+/// What has become of the grant with this fencing token.
+pub(crate) fn fate(view: View<'_>, key: Key<'_>, token: u64) -> Result<Fate, Fault> {
     #[cfg(feature = "plant")]
     if plant::is(Plant::LockNotChecked) {
-        return Ok(());
+        return Ok(Fate::Held);
     }
-    for row in GRANTS.scan(view, (namespace, name)) {
+    for row in GRANTS.scan(view, key) {
         let (_, grant) = row?;
-        if grant.token == token && !leases::named(view, grant.lease)?.has_lapsed(view.clock_ms) {
-            return Ok(());
+        if grant.token == token {
+            let has_lapsed = leases::named(view, grant.lease)?.has_lapsed(view.clock_ms);
+            return Ok(if has_lapsed { Fate::Lost } else { Fate::Held });
         }
     }
-    Err(Refusal::LockLost { lock: name.to_owned(), token }.into())
+    Ok(if lost::has(view, token) { Fate::Lost } else { Fate::Released })
 }

@@ -3,7 +3,7 @@
 //! # Model
 //!
 //! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The holder
-//! gets a fencing *token*: the revision of the grant. The token proves ownership in writes ([`fenced`](crate::fenced)),
+//! gets a fencing *token*: the revision of the grant. The token proves ownership in writes ([`fences`](crate::fences)),
 //! and to external systems that compare tokens. Slots are numbered from 0, and may have names.
 //!
 //! A lock with one unnamed slot can be shared. To share it, a lease specifies the lock's *capacity* in units, and takes
@@ -15,6 +15,7 @@
 //! | `want.rs` | what a lease asks for, and how its requester describes itself |
 //! | `rows.rs` | the tables, their events and their audit |
 //! | `grants.rs` | which lease gets a lock, and when |
+//! | `lost.rs` | the grants that their holders did not release |
 //! | `queue_length.rs` | the length of a queue |
 //! | `parties.rs` | the weight and the description of each holder and waiter, and the capacity |
 //! | `read.rs` | queries |
@@ -38,6 +39,7 @@
 //! This module does not renew or end leases. `masters.rs` does both for all leases.
 
 mod grants;
+mod lost;
 mod parties;
 mod queue_length;
 mod read;
@@ -55,7 +57,7 @@ use crate::base::table::{self, Txn, View};
 use crate::connectors::ownership::leases;
 pub use grants::LOCKS_PER_LEASE_MAX;
 use grants::{Asked, Outcome};
-pub(crate) use grants::{check, free_all, has_freed, serve_freed};
+pub(crate) use grants::{Fate, check, fate, free_all, has_freed, lose_all, serve_freed};
 pub(crate) use parties::spell_user;
 pub use queue_length::AHEAD_EXACT_MAX;
 pub use read::{Counts, Held, Holder, Waiter, counts, get, holder, is_released, list, namespaces};
@@ -108,6 +110,8 @@ pub enum Command {
         first_lease: u64,
         requester: Option<Requester>,
     },
+    /// Like [`Command::Release`], but by another caller than the holder, so the grant is lost.
+    Revoke { namespace: String, name: String, token: u64 },
 }
 
 /// The result of a lock command.
@@ -145,6 +149,7 @@ impl Command {
             Command::OpenLease { namespace, .. }
             | Command::Acquire { namespace, .. }
             | Command::Release { namespace, .. }
+            | Command::Revoke { namespace, .. }
             | Command::StopWaiting { namespace, .. }
             | Command::Ask { namespace, .. } => namespace,
         }
@@ -155,6 +160,7 @@ impl Command {
             Command::OpenLease { .. } => None,
             Command::Acquire { namespace, name, .. }
             | Command::Release { namespace, name, .. }
+            | Command::Revoke { namespace, name, .. }
             | Command::StopWaiting { namespace, name, .. }
             | Command::Ask { namespace, name, .. } => Some((namespace, name)),
         }
@@ -172,7 +178,9 @@ impl Operation for Command {
         match self {
             Command::OpenLease { ttl_ms, grace_ms, .. } => leases::check_times(*ttl_ms, *grace_ms),
             Command::Acquire { slots, .. } => slots.validate(),
-            Command::Release { .. } | Command::StopWaiting { .. } => Ok(()),
+            Command::Release { .. } | Command::Revoke { .. } | Command::StopWaiting { .. } => {
+                Ok(())
+            }
             Command::Ask { want, requester, .. } => {
                 want.validate()?;
                 requester.as_ref().map_or(Ok(()), Requester::validate)
@@ -181,13 +189,23 @@ impl Operation for Command {
     }
 
     fn level(&self) -> u32 {
-        if matches!(self, Command::Ask { .. }) { level::WEIGHTS } else { level::LOCKS }
+        match self {
+            Command::OpenLease { .. }
+            | Command::Acquire { .. }
+            | Command::Release { .. }
+            | Command::StopWaiting { .. } => level::LOCKS,
+            Command::Ask { .. } => level::WEIGHTS,
+            Command::Revoke { .. } => level::FENCE_LISTS,
+        }
     }
 
     fn text_bytes(&self) -> usize {
         let asked = match self {
             Command::Acquire { slots, .. } => slots.text_bytes(),
-            Command::OpenLease { .. } | Command::Release { .. } | Command::StopWaiting { .. } => 0,
+            Command::OpenLease { .. }
+            | Command::Release { .. }
+            | Command::Revoke { .. }
+            | Command::StopWaiting { .. } => 0,
             Command::Ask { want, requester, .. } => {
                 want.text_bytes() + requester.as_ref().map_or(0, Requester::text_bytes)
             }
@@ -211,6 +229,7 @@ impl Operation for Command {
             Command::OpenLease { .. } => table::of_rows(3, self.text_bytes()),
             Command::Acquire { .. }
             | Command::Release { .. }
+            | Command::Revoke { .. }
             | Command::StopWaiting { .. }
             | Command::Ask { .. } => 0,
         })
@@ -242,6 +261,9 @@ impl Operation for Command {
             }
             Command::Release { namespace, name, token } => {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
+            }
+            Command::Revoke { namespace, name, token } => {
+                Ok(Reply::Released(grants::revoke(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
                 // Tickets (queue positions) can repeat across namespaces, so check that the lease waits in this

@@ -172,10 +172,12 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| LENGTHS.describe(key, value))
         .or_else(|| CAPACITIES.describe(key, value))
         .or_else(|| PARTIES.describe(key, value))
+        .or_else(|| super::lost::describe(key, value))
 }
 
 /// Appends any violations of the invariants of locks.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
+    super::lost::audit(view, broken)?;
     let (mut grants, mut capacities) = (0, 0);
     for row in LOCKS.scan_all(view) {
         let ((namespace, name), lock) = row?;
