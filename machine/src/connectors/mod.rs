@@ -3,6 +3,7 @@
 
 pub mod backups;
 pub mod claimed;
+pub mod commits;
 pub mod fenced;
 pub mod keyed;
 pub mod objects;

@@ -36,7 +36,7 @@ use crate::base::limits::{
 use crate::base::operation::{Context, Operation};
 #[cfg(feature = "plant")]
 use crate::base::plant::{self, Plant};
-use crate::base::refusal::{Field, Refusal, check_name, check_value};
+use crate::base::refusal::{Field, Refusal, check_name, check_size, check_value};
 use crate::base::rows::State;
 use crate::base::table::{self, Described, Table, Txn, Value, View};
 use crate::base::{Bytes, limits};
@@ -270,14 +270,6 @@ impl Command {
 /// Pending writes of other sessions do not affect a commit's answer (`apply/admit.rs`).
 fn in_session(session: u64, keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     keys.map(|key| [key.as_slice(), &session.to_be_bytes()].concat()).collect()
-}
-
-fn check_size(field: Field, actual: usize, allowed: usize) -> Result<(), Refusal> {
-    let (actual, allowed) = (actual as u64, allowed as u64);
-    match actual > allowed {
-        true => Err(Refusal::TransactionTooLarge { field, actual, allowed }),
-        false => Ok(()),
-    }
 }
 
 /// Refuses keys that are empty, too long or duplicated.

@@ -11,9 +11,11 @@
 
 #![expect(clippy::disallowed_methods, reason = "seeds come from the environment")]
 
+mod commits;
 mod generate;
 mod kinds;
 mod level;
+mod lifetimes;
 mod locks;
 mod model;
 pub(crate) mod random;
@@ -200,8 +202,9 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
         .filter_map(|body| body.bytes.as_ref())
         .map(|b| b.len() as u64)
         .sum::<u64>();
-    // The table prefixes of objects, object ids, values, variables and stored objects. docs/internals/formats.md lists them.
-    let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
+    // The table prefixes of objects, object ids, values and their deadlines, variables and stored objects.
+    // docs/internals/formats.md lists them.
+    let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x26 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;
         // The row has three variable-length integers. Allow for them to grow when the row's value is replaced.

@@ -1,21 +1,24 @@
 //! A reference model that predicts the state machine's answers, independent of how the machine stores its state.
 
+mod commits;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_machine::changesources::ChangeSource;
+use holdfast_machine::values::Lifetime;
 use holdfast_machine::{
     Applied, Bytes, Command, Edit, Entry, Refusal, Reply, Request, Response, State, changesources,
     creators, fenced, import, limits, masters, values,
 };
 
-use crate::replay::{level, locks, stored, variables};
+use crate::replay::{level, lifetimes, locks, stored, variables};
 
 pub(crate) const NAMESPACES: [&str; 2] = ["default", "other"];
 
 /// A change source: its namespace and id.
 type Source = (String, i64);
 /// An item: its namespace, object and name.
-type Item = (String, i64, String);
+pub(crate) type Item = (String, i64, String);
 
 /// A value, with the session and revision of every write since the value was created.
 struct Value {
@@ -57,6 +60,7 @@ pub(crate) struct Model {
     ids: BTreeMap<String, i64>,
     stored: stored::Model,
     level: level::Model,
+    lifetimes: lifetimes::Model,
     locks: locks::Model,
     variables: variables::Model,
     last_revision: u64,
@@ -66,12 +70,16 @@ impl Model {
     pub(crate) fn check(&mut self, entry: &Entry, applied: &Applied, state: &State) {
         self.end_creations(state.header().clock_ms);
         self.stored.expire(state.header().clock_ms);
+        for item in self.lifetimes.advance(state.header().clock_ms) {
+            self.items.remove(&item).expect("only values have deadlines");
+        }
         for (request, response) in entry.requests.iter().zip(&applied.responses) {
             if self.is_first_outcome(request, response) {
                 assert!(response.revision >= self.last_revision, "revisions never fall");
                 self.last_revision = response.revision;
                 self.check_outcome(request, response, state.header().clock_ms);
                 self.check_lease(request, response, state.header().clock_ms);
+                self.check_commit(request, response, state);
             }
             self.check_small(response);
             let bytes = request.encode().expect("requests are small").len();
@@ -84,6 +92,8 @@ impl Model {
         self.check_claims(state);
         self.check_deadlines(state);
         self.check_items(state);
+        self.check_objects(state);
+        self.lifetimes.check_events(applied);
         self.check_creators(state);
         self.stored.check_state(applied, state);
         self.variables.check_state(state);
@@ -231,7 +241,7 @@ impl Model {
             (Command::Session(_), Reply::Session(reply)) => {
                 self.level.check_session(reply, response.revision);
             }
-            (Command::Masters(_), Reply::Masters(_)) => {}
+            (Command::Masters(_), Reply::Masters(_)) | (Command::Commit(_), Reply::Commit(_)) => {}
             (Command::Level(command), Reply::Level(reply)) => self.level.check(command, reply),
             (command, reply) => panic!("{command:?} answers {reply:?}"),
         }
@@ -256,11 +266,13 @@ impl Model {
                 import::Row::Object { id, name, class_name } => {
                     self.check_id(format!("object {namespace}/{name}/{class_name}"), *id);
                 }
-                import::Row::Item { object, name, value } => {
+                import::Row::Item { object, name, value }
+                | import::Row::ExpiringItem { object, name, value, .. } => {
                     let item = (namespace.clone(), *object, name.clone());
                     let present = self.items.get(&item).map(|present| &present.value);
                     assert!(present.is_none_or(|present| present == value), "{item:?} overwritten");
-                    self.write(&item, value, write);
+                    let remaining_ms = row.remaining_ms().map(|ms| ms.max(1));
+                    self.write(&item, value, Lifetime::Keep(remaining_ms), write);
                 }
             }
         }
@@ -281,6 +293,7 @@ impl Model {
     /// A write's reply matches both the actual and the expected effect of the write.
     // guarantee: first-writer-wins, create-once
     fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
+        let (command, lifetime) = &lifetimes::apart(command);
         match (command, reply) {
             (
                 values::Command::GetObjectId { namespace, name, class_name },
@@ -299,11 +312,14 @@ impl Model {
                 values::Reply::Written { written, found, value: stands, mod_revision },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
-                let lost = self.loses(&item, write.0, *if_revision, *noted_revision);
+                let renews = matches!(lifetime, Lifetime::Replace(Some(_)))
+                    && self.items.get(&item).is_some_and(|present| present.value == *value);
+                let noted_revision = noted_revision.filter(|_| !renews);
+                let lost = self.loses(&item, write.0, *if_revision, noted_revision);
                 assert_eq!(*written, !lost, "{command:?}");
                 if *written {
                     assert!(stands.is_none());
-                    self.write(&item, value, write);
+                    self.write(&item, value, *lifetime, write);
                 } else {
                     self.check_standing(&item, stands.as_ref());
                 }
@@ -321,7 +337,7 @@ impl Model {
                         token.is_none_or(|token| self.creator(&item) == Some(token)),
                         "a creator without the right"
                     );
-                    self.write(&item, value, write);
+                    self.write(&item, value, *lifetime, write);
                 } else {
                     self.check_standing(&item, stands.as_ref());
                 }
@@ -331,8 +347,7 @@ impl Model {
                 values::Command::Delete { namespace, object, name, .. },
                 values::Reply::Deleted(deleted),
             ) => {
-                let removed = self.items.remove(&(namespace.clone(), *object, name.clone()));
-                assert_eq!(*deleted, removed.is_some());
+                assert_eq!(*deleted, self.delete(&(namespace.clone(), *object, name.clone())));
             }
             (
                 values::Command::Edit { namespace, object, name, edit, .. },
@@ -341,7 +356,7 @@ impl Model {
                 let item = (namespace.clone(), *object, name.clone());
                 let value = self.edited(&item, edit, *found);
                 assert_eq!(*length, value.len() as u64);
-                self.write(&item, &value.into(), write);
+                self.write(&item, &value.into(), *lifetime, write);
                 assert_eq!(*mod_revision, self.mod_revision(&item));
             }
             (command, reply) => panic!("{command:?} answers {reply:?}"),
@@ -379,13 +394,21 @@ impl Model {
         self.items.get(item).and_then(|value| value.writes.last()).map_or(0, |write| write.1)
     }
 
-    /// Records a write, unless the item already has this value.
-    fn write(&mut self, item: &Item, value: &Bytes, write: (u64, u64)) {
+    /// Returns whether there was a value.
+    fn delete(&mut self, item: &Item) -> bool {
+        self.lifetimes.delete(item);
+        self.items.remove(item).is_some()
+    }
+
+    /// Records a write. If the item already has this value, only its lifetime changes.
+    fn write(&mut self, item: &Item, value: &Bytes, lifetime: Lifetime, write: (u64, u64)) {
+        self.lifetimes.write(item, lifetime, self.items.contains_key(item));
         let new = || Value { value: value.clone(), writes: vec![] };
         let present = self.items.entry(item.clone()).or_insert_with(new);
         if present.writes.is_empty() || present.value != *value {
             present.value = value.clone();
             present.writes.push(write);
+            self.lifetimes.note_change(write.1);
         }
         self.creators.remove(item);
     }
@@ -466,22 +489,20 @@ impl Model {
     // guarantee: compute-once
     fn check_creation_lost(&self, request: &Request, refusal: &Refusal) {
         let Refusal::CreationLost { token } = refusal else { return };
-        let (may_wait, item) =
-            if let Command::State(values::Command::Create { namespace, object, name, .. }) =
-                &request.command
-            {
-                (true, (namespace.clone(), *object, name.clone()))
-            } else if let Command::Creators(creators::Command::Keep {
-                namespace,
-                object,
-                name,
-                ..
-            }) = &request.command
-            {
-                (false, (namespace.clone(), *object, name.clone()))
-            } else {
-                panic!("{request:?} is refused: {refusal}")
-            };
+        let (may_wait, item) = if let Command::State(
+            values::Command::Create { namespace, object, name, .. }
+            | values::Command::Expiring { namespace, object, name, .. },
+        ) = &request.command
+        {
+            (true, (namespace.clone(), *object, name.clone()))
+        } else if let Command::Creators(creators::Command::Keep {
+            namespace, object, name, ..
+        }) = &request.command
+        {
+            (false, (namespace.clone(), *object, name.clone()))
+        } else {
+            panic!("{request:?} is refused: {refusal}")
+        };
         assert!(!self.items.contains_key(&item), "there is a value");
         assert_ne!(self.creator(&item), Some(*token), "{refusal}");
         let callers = self.creators.get(&item).map_or(&[][..], Vec::as_slice);
@@ -628,7 +649,9 @@ impl Model {
             for object in values::list_objects(state, namespace, 0, 0).expect("no fault").items {
                 let page = values::list(state, namespace, object.id, "", 0).expect("no fault");
                 for item in page.expect("an object").items {
-                    items.insert((namespace.to_owned(), object.id, item.name), item.value.into());
+                    let key = (namespace.to_owned(), object.id, item.name);
+                    assert_eq!(item.remaining_ms, self.lifetimes.remaining_ms(&key), "{key:?}");
+                    items.insert(key, item.value.into());
                 }
             }
         }

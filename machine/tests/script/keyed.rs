@@ -3,8 +3,9 @@
 //! KEY is either a number, which stands for a key that the caller chose, or `SENDER/SEQ`. `request=N` reuses a caller's
 //! key for a different request. `owner=N` is the id of the caller's credential. The verbs are:
 //!
-//! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5`, `under=LOCK/TOKEN`
-//!   and `claim=NAME/TOKEN`
+//! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5`, `under=LOCK/TOKEN`,
+//!   `claim=NAME/TOKEN` and `expire=MS`
+//! - `txn STEP…`, as in `commits.rs`
 //! - `take LOCK TTL`, with the options `waits=true` and `slots=2`
 //! - `renew LOCK LEASE`, with the option `ttl=N`
 //! - `give_up LOCK LEASE`
@@ -28,13 +29,19 @@ pub(super) fn command(args: &Args) -> Result<Command> {
     let write = match args.at(1)? {
         verb @ ("put" | "del") => {
             let value = value(args, verb == "del")?;
-            match args.key("claim").and_then(|fence| fence.split_once('/')) {
-                Some((name, token)) => {
-                    Write::Claimed { changesource: name.to_owned(), token: token.parse()?, value }
+            let claim = match args.key("claim").and_then(|fence| fence.split_once('/')) {
+                Some((name, token)) => Some((name.to_owned(), token.parse()?)),
+                None => None,
+            };
+            match (args.number("expire")?, claim) {
+                (Some(expire_ms), claim) => Write::Expiring { expire_ms, claim, value },
+                (None, Some((changesource, token))) => {
+                    Write::Claimed { changesource, token, value }
                 }
-                None => Write::Value(value),
+                (None, None) => Write::Value(value),
             }
         }
+        "txn" => Write::Commit(super::commits::keyed(args)?),
         verb => Write::Lock(lock(args, verb)?),
     };
     Ok(Command::Keyed(keyed::Command { key, owner: args.number("owner")?, write }))

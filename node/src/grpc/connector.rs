@@ -1,8 +1,8 @@
 //! Maps each connector's command type to its reply type, so that services need not match on all kinds of replies.
 
 use holdfast_machine::{
-    Command, Reply, backups, changesources, creators, import, keyed, locks, masters, moves,
-    objects, removal, sessions, stm, trust, values,
+    Command, Reply, backups, changesources, commits, creators, import, keyed, locks, masters,
+    moves, objects, removal, sessions, stm, trust, values,
 };
 use tonic::Status;
 
@@ -56,4 +56,5 @@ connectors! {
     Session(sessions), State(values), Masters(masters), ChangeSources(changesources),
     Creators(creators), Import(import), Objects(objects), Stm(stm), Locks(locks),
     Backups(backups), Trust(trust), Keyed(keyed), Removal(removal), Moves(moves),
+    Commit(commits),
 }

@@ -15,6 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::commit::CommitOutcome;
 use super::lock::LockOutcome;
 use super::value::ValueOutcome;
 use crate::base::fault::{Fault, Stop};
@@ -65,12 +66,14 @@ pub enum Key {
 }
 
 /// The outcome of a [`Write`](super::Write).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The outcome of a write to a value.
     Value(ValueOutcome),
     /// The outcome of a write to a lock.
     Lock(LockOutcome),
+    /// The outcome of a commit of several values.
+    Commit(CommitOutcome),
 }
 
 /// The revision of a write, and its outcome or refusal.

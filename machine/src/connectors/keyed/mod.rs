@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `keys.rs` | the outcomes by key, their limit and their expiry |
 //! | `value.rs` | conditional writes and deletes of a value |
+//! | `commit.rs` | commits of several values |
 //! | `lock.rs` | locks with an implicit lease |
 //!
 //! # Invariants
@@ -16,12 +17,14 @@
 //! - A write that is refused, or whose condition fails, creates no object or lease and does not raise the revision.
 //! - A retried write does not run again while its idempotency key is still stored.
 
+mod commit;
 pub(crate) mod keys;
 mod lock;
 mod value;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::commit::{Commit, CommitOutcome, FAILED_NAMED_MAX, Grant};
 pub use self::keys::{KEY_KEPT_MS, KEYS_PER_CREDENTIAL_MAX, Key, Outcome};
 pub(crate) use self::keys::{audit, describe};
 pub use self::lock::{Lock, LockOutcome, LockWrite, WAITING_TTL_MS_MAX};
@@ -30,8 +33,9 @@ use crate::base::fault::{Fault, Stop};
 use crate::base::level;
 use crate::base::operation::{Context, Operation};
 use crate::base::refusal::{Field, Refusal, check_name};
-use crate::base::table::{self, Txn, View};
+use crate::base::table::{Txn, View};
 use crate::connectors::ownership::changesources;
+use crate::connectors::values::Lifetime;
 
 /// An upper bound, in bytes, on the size of any write's key, owner and numbers.
 const FIXED_BYTES: usize = 64;
@@ -63,6 +67,17 @@ pub enum Write {
         /// The write.
         value: Value,
     },
+    /// A write that gives a value a lifetime. The other writes of a value remove it.
+    Expiring {
+        /// The lifetime, in milliseconds.
+        expire_ms: u64,
+        /// The name and the token of a change source that the writer must own.
+        claim: Option<(String, u64)>,
+        /// The write.
+        value: Value,
+    },
+    /// A commit of several values.
+    Commit(Commit),
 }
 
 /// The result of a sessionless write.
@@ -99,17 +114,38 @@ impl Command {
     }
 }
 
+impl Write {
+    /// The name and the token of a change source that the writer must own.
+    fn claim(&self) -> Option<(&str, u64)> {
+        match self {
+            Write::Claimed { changesource, token, .. }
+            | Write::Expiring { claim: Some((changesource, token)), .. } => {
+                Some((changesource, *token))
+            }
+            Write::Value(_)
+            | Write::Lock(_)
+            | Write::Expiring { claim: None, .. }
+            | Write::Commit(_) => None,
+        }
+    }
+
+    fn lifetime(&self) -> Lifetime {
+        let Write::Expiring { expire_ms, .. } = self else { return Lifetime::Replace(None) };
+        Lifetime::Replace(Some(*expire_ms))
+    }
+}
+
 impl Operation for Command {
     type Reply = Reply;
 
     fn validate(&self) -> Result<(), Refusal> {
+        self.write.claim().map_or(Ok(()), |(name, _)| check_name(Field::Name, name))?;
         match &self.write {
-            Write::Value(value) => value.validate(),
-            Write::Lock(lock) => lock.validate(),
-            Write::Claimed { changesource, value, .. } => {
-                check_name(Field::Name, changesource)?;
-                value.validate()
+            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
+                value.validate(self.write.lifetime())
             }
+            Write::Lock(lock) => lock.validate(),
+            Write::Commit(commit) => commit.validate(),
         }
     }
 
@@ -117,6 +153,8 @@ impl Operation for Command {
         match self.write {
             Write::Value(_) | Write::Lock(_) => level::KEYS,
             Write::Claimed { .. } => level::CLAIM_FENCES,
+            Write::Expiring { .. } => level::LIFETIMES,
+            Write::Commit(_) => level::COMMITS,
         }
     }
 
@@ -126,22 +164,25 @@ impl Operation for Command {
 
     fn text_bytes(&self) -> usize {
         FIXED_BYTES
+            + self.write.claim().map_or(0, |(name, _)| name.len())
             + match &self.write {
-                Write::Value(value) => value.text_bytes(),
+                Write::Value(value)
+                | Write::Claimed { value, .. }
+                | Write::Expiring { value, .. } => value.text_bytes(),
                 Write::Lock(lock) => lock.text_bytes(),
-                Write::Claimed { changesource, value, .. } => {
-                    changesource.len() + value.text_bytes()
-                }
+                Write::Commit(commit) => commit.text_bytes(),
             }
     }
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
-        let growth = match &self.write {
-            Write::Value(value) | Write::Claimed { value, .. } => value.growth(view)?,
-            Write::Lock(lock) => lock.growth(view)?,
-        };
-        // A write that adds only its idempotency key does not count against the quota. Keys have a separate limit.
-        Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
+        // The idempotency key does not count towards the quota. Keys have a separate limit.
+        match &self.write {
+            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
+                value.growth(view, self.write.lifetime())
+            }
+            Write::Lock(lock) => lock.growth(view),
+            Write::Commit(Commit { commit, .. }) => commit.growth(view),
+        }
     }
 
     fn lapsed_in_the_way(&self, view: View<'_>) -> Result<Option<u64>, Fault> {
@@ -158,14 +199,18 @@ impl Operation for Command {
 
     fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
         let outcome = match &self.write {
-            Write::Value(value) => Outcome::Value(value.apply(txn, context)?),
-            Write::Lock(lock) => Outcome::Lock(lock.apply(txn, context, self.owner)?),
-            Write::Claimed { changesource, token, value } => {
-                match changesources::is_held(txn.view(), &value.namespace, changesource, *token)? {
-                    true => Outcome::Value(value.apply(txn, context)?),
-                    false => Outcome::Value(ValueOutcome::ClaimEnded),
-                }
+            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
+                Outcome::Value(match self.write.claim() {
+                    Some((name, token))
+                        if !changesources::is_held(txn.view(), &value.namespace, name, token)? =>
+                    {
+                        ValueOutcome::ClaimEnded
+                    }
+                    Some(_) | None => value.apply(txn, context, self.write.lifetime())?,
+                })
             }
+            Write::Lock(lock) => Outcome::Lock(lock.apply(txn, context, self.owner)?),
+            Write::Commit(commit) => Outcome::Commit(commit.apply(txn, context)?),
         };
         Ok(Reply { outcome, is_repeat: false })
     }

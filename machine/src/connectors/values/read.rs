@@ -1,8 +1,10 @@
 //! Reads and listings of objects and their values.
 
+use crate::base::encoding::Beginning;
 use crate::base::fault::Fault;
 use crate::base::rows::State;
 use crate::base::{limits, removing};
+use crate::connectors::values::lifetimes;
 use crate::connectors::values::rows::{self, ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
 
 /// A value as returned by a read.
@@ -12,6 +14,8 @@ pub struct Found<'a> {
     pub value: &'a [u8],
     /// The revision that wrote the value.
     pub mod_revision: u64,
+    /// The time until the value expires, in milliseconds as of the last entry, and at least 1; `None` if it never does.
+    pub remaining_ms: Option<u64>,
 }
 
 /// A value and its name.
@@ -23,6 +27,8 @@ pub struct Listed<'a> {
     pub value: &'a [u8],
     /// The revision that wrote the value.
     pub mod_revision: u64,
+    /// The time until the value expires, in milliseconds as of the last entry, and at least 1; `None` if it never does.
+    pub remaining_ms: Option<u64>,
 }
 
 /// An object.
@@ -64,7 +70,9 @@ pub fn get<'a>(
 ) -> Result<Option<Found<'a>>, Fault> {
     let item = ITEMS.get(state.view(), (namespace, object, name))?;
     let item = item.filter(|_| !removing::has(state.view(), namespace, object));
-    Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
+    let Some(Item { value, mod_revision, deadline_ms, .. }) = item else { return Ok(None) };
+    let remaining_ms = lifetimes::remaining_ms(state.view(), deadline_ms)?;
+    Ok(Some(Found { value, mod_revision, remaining_ms }))
 }
 
 /// Gets the named values in the requested order, skipping missing ones. Returns `None` if the object does not exist.
@@ -79,8 +87,10 @@ pub fn get_many<'a, N: AsRef<str>>(
     }
     let mut items = Vec::with_capacity(names.len());
     for name in names.iter().map(AsRef::as_ref) {
-        if let Some(Found { value, mod_revision }) = get(state, namespace, object, name)? {
-            items.push(Listed { name: name.to_owned(), value, mod_revision });
+        if let Some(Found { value, mod_revision, remaining_ms }) =
+            get(state, namespace, object, name)?
+        {
+            items.push(Listed { name: name.to_owned(), value, mod_revision, remaining_ms });
         }
     }
     Ok(Some(items))
@@ -122,20 +132,34 @@ pub fn list<'a>(
     after_name: &str,
     limit: usize,
 ) -> Result<Option<Page<Listed<'a>>>, Fault> {
+    list_prefix(state, namespace, object, "", after_name, limit)
+}
+
+/// Like [`list`], for the items whose names begin with `prefix`.
+pub fn list_prefix<'a>(
+    state: &'a State,
+    namespace: &str,
+    object: i64,
+    prefix: &str,
+    after_name: &str,
+    limit: usize,
+) -> Result<Option<Page<Listed<'a>>>, Fault> {
     let view = state.view();
     if !rows::exists(view, namespace, object) {
         return Ok(None);
     }
     let mut page = Page { items: Vec::new(), more: false };
     let mut bytes = 0;
-    for row in ITEMS.scan_after(view, (namespace, object), (namespace, object, after_name)) {
+    let leading = (namespace, object, Beginning(prefix.as_bytes()));
+    for row in ITEMS.scan_after(view, leading, (namespace, object, after_name)) {
         if page.items.len() == page_limit(limit) || bytes >= limits::PAGE_BYTES_MAX {
             page.more = true;
             break;
         }
-        let ((_, _, name), Item { value, mod_revision, .. }) = row?;
+        let ((_, _, name), Item { value, mod_revision, deadline_ms, .. }) = row?;
+        let remaining_ms = lifetimes::remaining_ms(view, deadline_ms)?;
         bytes += value.len();
-        page.items.push(Listed { name, value, mod_revision });
+        page.items.push(Listed { name, value, mod_revision, remaining_ms });
     }
     Ok(Some(page))
 }

@@ -1,0 +1,292 @@
+//! Commits: expectations, puts and deletes on several values of one namespace, at one revision.
+//!
+//! # Model
+//!
+//! A commit is a list of *steps*. Each step names an object and one of its values. The puts and deletes are applied if
+//! all expectations hold. Otherwise nothing is written, and the reply lists the expectations that failed.
+//!
+//! A put is an unconditional `Set` of [`values`]: it replaces the lifetime, ends the wait of exclusive creators, and
+//! leaves the revision of an equal value alone. An object that does not exist has no values, and a put creates it.
+//!
+//! # Invariants
+//!
+//! - A commit is written completely or not at all, under one revision. One that fails creates no object.
+//! - Every expectation is judged on the state before the commit, wherever it stands among the steps.
+//! - A reply has positions and revisions, never names, so it stays below
+//!   [`OUTCOME_BYTES_MAX`](crate::limits::OUTCOME_BYTES_MAX).
+//!
+//! # What it leaves out
+//!
+//! Transactions on variables are in [`stm`](crate::stm). Fences are put around a commit, as around any other write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::encoding::{EncodeKey as _, raw};
+use crate::base::fault::{Fault, Stop};
+use crate::base::limits::{COMMIT_BYTES_MAX, COMMIT_STEPS_MAX};
+use crate::base::operation::{Context, Operation};
+#[cfg(feature = "plant")]
+use crate::base::plant::{self, Plant};
+use crate::base::refusal::{Field, Refusal, check_id, check_name, check_size, check_value};
+use crate::base::table::{Txn, View};
+use crate::base::{Bytes, level, removing};
+use crate::connectors::values::{self, Lifetime};
+
+/// An upper bound on the encoded size of one step's numbers, tags and lengths, in bytes.
+const STEP_BYTES: usize = 32;
+
+/// A commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The namespace of all objects.
+    pub namespace: String,
+    /// The steps. A value may be expected once, and written once.
+    #[serde(deserialize_with = "crate::base::encoding::short_list")]
+    pub steps: Vec<Step>,
+}
+
+/// What a commit expects of one value, or does to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    /// The value's object.
+    pub object: Object,
+    /// The value's name within the object.
+    pub name: String,
+    /// What to expect or to do.
+    pub action: Action,
+}
+
+/// How a step names its object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Object {
+    /// An object that need not exist.
+    Named {
+        /// The object's name.
+        name: String,
+        /// The object's class.
+        class_name: String,
+    },
+    /// An object that must exist. A conditional delete names its object in this way.
+    Id(i64),
+}
+
+/// The kinds of step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Requires that this revision wrote the value; 0 requires the value to be absent.
+    Expect(u64),
+    /// Writes the value.
+    Put {
+        /// The new value.
+        #[serde(with = "raw")]
+        value: Bytes,
+        /// The value's lifetime, in milliseconds. Without one, the value stays until it is deleted.
+        expire_ms: Option<u64>,
+    },
+    /// Deletes the value if it exists.
+    Delete,
+}
+
+/// The result of a commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    /// The expectations that failed, in the order of the steps. The commit was written if there are none.
+    pub failed: Vec<Failed>,
+}
+
+/// An expectation that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failed {
+    /// The position of the step, from 0.
+    pub nth: u32,
+    /// The revision of the present value; 0 if there is none.
+    pub mod_revision: u64,
+}
+
+impl Operation for Command {
+    type Reply = Reply;
+
+    fn validate(&self) -> Result<(), Refusal> {
+        check_name(Field::Namespace, &self.namespace)?;
+        check_size(Field::Steps, self.steps.len(), COMMIT_STEPS_MAX)?;
+        let mut places = BTreeMap::new();
+        for (again, step) in (0_u64..).zip(&self.steps) {
+            step.validate()?;
+            if let Some(first) = places.insert((step.item(), step.writes()), again) {
+                return Err(Refusal::DuplicateKey { field: Field::Steps, first, again });
+            }
+        }
+        check_size(Field::Bytes, self.bytes(), COMMIT_BYTES_MAX)
+    }
+
+    fn level(&self) -> u32 {
+        level::COMMITS
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.namespace.len() + self.bytes() + self.steps.len() * STEP_BYTES
+    }
+
+    /// Deletes and shorter values earn nothing, so no commit can exchange old data for new at a full quota.
+    fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
+        let (mut bytes, mut created) = (0, BTreeSet::new());
+        for Step { object, name, action } in &self.steps {
+            let Action::Put { value, expire_ms } = action else { continue };
+            let id = self.find(view, object)?;
+            if let (None, Object::Named { name, class_name }) = (id, object)
+                && created.insert(object)
+            {
+                bytes += values::object_growth((&self.namespace, name, class_name));
+            }
+            // No object has the id 0, so the value counts as new.
+            let item = (self.namespace.as_str(), id.unwrap_or(0), name.as_str());
+            bytes += values::put_growth(view, item, value.len(), Lifetime::Replace(*expire_ms))?;
+        }
+        Ok(bytes)
+    }
+
+    /// The rows that a commit writes are not known without the state, so it holds up all of its session's answers.
+    fn touches(&self, session: u64) -> Vec<Vec<u8>> {
+        vec![removing::pending_key(session)]
+    }
+
+    /// No key is needed, because admission answers a commit only if its session has no earlier write pending.
+    fn relies_on(&self, _: u64) -> Option<Vec<Vec<u8>>> {
+        Some(Vec::new())
+    }
+
+    fn contends_for(&self) -> Option<Vec<u8>> {
+        let expected: BTreeSet<_> = self.expectations().map(|(_, step, _)| step.item()).collect();
+        let step = self.steps.iter().find(|it| it.writes() && expected.contains(&it.item()))?;
+        let (namespace, name) = (self.namespace.as_str(), step.name.as_str());
+        Some(match &step.object {
+            Object::Id(id) => values::item_key((namespace, *id, name)),
+            Object::Named { name: object, class_name } => {
+                let mut key = Vec::new();
+                (namespace, (object, class_name), name).encode_key(&mut key);
+                key
+            }
+        })
+    }
+
+    fn known(&self, view: View<'_>, _: Context) -> Result<Option<Reply>, Stop> {
+        let failed = self.failed(view)?;
+        let changes_nothing = !failed.is_empty() || !self.steps.iter().any(Step::writes);
+        Ok(changes_nothing.then_some(Reply { failed }))
+    }
+
+    fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
+        let failed = self.failed(txn.view())?;
+        if failed.is_empty() {
+            for step in self.steps.iter().filter(|step| step.writes()) {
+                self.write(txn, context.session, step)?;
+                #[cfg(feature = "plant")]
+                if plant::is(Plant::HalfCommitted) {
+                    break;
+                }
+            }
+        }
+        Ok(Reply { failed })
+    }
+}
+
+impl Command {
+    /// The object of each put.
+    pub fn put_objects(&self) -> impl Iterator<Item = &Object> {
+        let puts = self.steps.iter().filter(|step| matches!(step.action, Action::Put { .. }));
+        puts.map(|step| &step.object)
+    }
+
+    /// The size of the names and values of all steps. A name counts each time that it occurs.
+    fn bytes(&self) -> usize {
+        self.steps.iter().map(Step::bytes).sum()
+    }
+
+    /// Each expectation, with its position and the expected revision.
+    fn expectations(&self) -> impl Iterator<Item = (u32, &Step, u64)> {
+        (0..).zip(&self.steps).filter_map(|(nth, step)| match step.action {
+            Action::Expect(mod_revision) => Some((nth, step, mod_revision)),
+            Action::Put { .. } | Action::Delete => None,
+        })
+    }
+
+    fn failed(&self, view: View<'_>) -> Result<Vec<Failed>, Stop> {
+        let mut failed = Vec::new();
+        for (nth, step, expected) in self.expectations() {
+            let present = match self.find(view, &step.object)? {
+                Some(id) => values::current(view, (&self.namespace, id, &step.name))?,
+                None => None,
+            };
+            let mod_revision = present.map_or(0, |(mod_revision, _)| mod_revision);
+            if mod_revision != expected {
+                failed.push(Failed { nth, mod_revision });
+            }
+        }
+        Ok(failed)
+    }
+
+    fn write(&self, txn: &mut Txn<'_>, session: u64, step: &Step) -> Result<(), Stop> {
+        let namespace = self.namespace.as_str();
+        let id = match (self.find(txn.view(), &step.object)?, &step.object, &step.action) {
+            (Some(id), ..) => id,
+            (None, Object::Named { name, class_name }, Action::Put { .. }) => {
+                values::create_object(txn, (namespace, name, class_name))?
+            }
+            (None, ..) => return Ok(()),
+        };
+        let item = (namespace, id, step.name.as_str());
+        match &step.action {
+            Action::Put { value, expire_ms } => {
+                values::put(txn, session, item, value, Lifetime::Replace(*expire_ms))?;
+            }
+            Action::Delete => _ = values::delete(txn, item)?,
+            Action::Expect(_) => {}
+        }
+        Ok(())
+    }
+
+    /// The id of an object; `None` if no object has its name.
+    fn find(&self, view: View<'_>, object: &Object) -> Result<Option<i64>, Fault> {
+        match object {
+            Object::Named { name, class_name } => {
+                values::find_object(view, (&self.namespace, name, class_name))
+            }
+            Object::Id(id) => Ok(Some(*id)),
+        }
+    }
+}
+
+impl Step {
+    fn validate(&self) -> Result<(), Refusal> {
+        match &self.object {
+            Object::Named { name, class_name } => {
+                check_name(Field::ObjectName, name)?;
+                check_name(Field::ClassName, class_name)?;
+            }
+            Object::Id(id) => check_id(Field::ObjectId, *id)?,
+        }
+        check_name(Field::Name, &self.name)?;
+        let Action::Put { value, expire_ms } = &self.action else { return Ok(()) };
+        check_value(value.len())?;
+        Lifetime::Replace(*expire_ms).validate()
+    }
+
+    fn item(&self) -> (&Object, &str) {
+        (&self.object, &self.name)
+    }
+
+    fn writes(&self) -> bool {
+        !matches!(self.action, Action::Expect(_))
+    }
+
+    fn bytes(&self) -> usize {
+        let object = match &self.object {
+            Object::Named { name, class_name } => name.len() + class_name.len(),
+            Object::Id(_) => 0,
+        };
+        let value = if let Action::Put { value, .. } = &self.action { value.len() } else { 0 };
+        object + self.name.len() + value
+    }
+}
