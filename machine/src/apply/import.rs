@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //!
-//! - An import never changes or removes existing rows.
+//! - An import never changes or removes existing rows. An existing value keeps its own lifetime.
 //! - Ids that the cluster issues after an import are greater than all imported ids.
 //! - Masters are imported as inactive and change sources as unowned, because only live masters hold leases and claims.
 //!
@@ -19,14 +19,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::Bytes;
 use crate::base::describe::{Clash, spell_item, spell_named, spell_object, spell_source};
 use crate::base::encoding::raw;
 use crate::base::fault::{Fault, Stop};
-use crate::base::limits::{IMPORT_BYTES_MAX, IMPORT_ID_MAX, IMPORT_ROWS_MAX};
+use crate::base::limits::{IMPORT_BYTES_MAX, IMPORT_ID_MAX, IMPORT_ROWS_MAX, LIFETIME_MS_MAX};
 use crate::base::operation::{Context, Operation};
 use crate::base::refusal::{Field, Refusal, check_bounds, check_id, check_name, check_value};
 use crate::base::table::{self, Txn, View};
+use crate::base::{Bytes, level};
 use crate::connectors::ownership::{changesources, masters};
 use crate::connectors::values;
 
@@ -51,6 +51,15 @@ pub enum Row {
         name: String,
         #[serde(with = "raw")]
         value: Bytes,
+    },
+    /// An item with a lifetime. Requires feature level 7 ([`level::LIFETIMES`]).
+    ExpiringItem {
+        object: i64,
+        name: String,
+        #[serde(with = "raw")]
+        value: Bytes,
+        /// What was left of the lifetime at the export. It may be shorter than the shortest lifetime.
+        remaining_ms: u64,
     },
 }
 
@@ -80,6 +89,11 @@ impl Operation for Command {
         self.rows.iter().try_for_each(Row::validate)
     }
 
+    fn level(&self) -> u32 {
+        let has_lifetimes = self.rows.iter().any(|row| row.remaining_ms().is_some());
+        if has_lifetimes { level::LIFETIMES } else { level::FIRST }
+    }
+
     fn text_bytes(&self) -> usize {
         /// An upper bound on the encoded bytes of a row's integer fields and enum tags.
         const ROW_BYTES: usize = 40;
@@ -95,6 +109,8 @@ impl Operation for Command {
             // A change source has a third row, keyed by group.
             Row::ChangeSource { .. } => (3, 2 * row.text_bytes()),
             Row::Item { .. } => (1, row.text_bytes()),
+            // The second row is in the index of deadlines.
+            Row::ExpiringItem { name, .. } => (2, name.len() + row.text_bytes()),
         };
         let rows = self.rows.iter().map(of);
         Ok(rows.map(|(rows, text)| table::of_rows(rows, rows * namespace + text)).sum())
@@ -114,8 +130,10 @@ impl Operation for Command {
                 Row::Object { id, name, class_name } => {
                     values::import_object(txn, namespace, *id, name, class_name)?
                 }
-                Row::Item { object, name, value } => {
-                    values::import_item(txn, context.session, (namespace, *object, name), value)?
+                Row::Item { object, name, value }
+                | Row::ExpiringItem { object, name, value, .. } => {
+                    let item = (namespace, *object, name.as_str());
+                    values::import_item(txn, context.session, item, value, row.remaining_ms())?
                 }
             };
             match taken {
@@ -130,9 +148,20 @@ impl Operation for Command {
     }
 }
 
-impl Command {}
-
 impl Row {
+    /// A value of an object, with the rest of its lifetime if it has one.
+    pub fn item(object: i64, name: String, value: Bytes, remaining_ms: Option<u64>) -> Row {
+        match remaining_ms {
+            Some(remaining_ms) => Row::ExpiringItem { object, name, value, remaining_ms },
+            None => Row::Item { object, name, value },
+        }
+    }
+
+    /// The rest of the lifetime, if the row is a value that has one.
+    pub fn remaining_ms(&self) -> Option<u64> {
+        if let Row::ExpiringItem { remaining_ms, .. } = self { Some(*remaining_ms) } else { None }
+    }
+
     fn validate(&self) -> Result<(), Refusal> {
         match self {
             Row::Master { id, name, .. } => {
@@ -149,10 +178,11 @@ impl Row {
                 check_name(Field::Name, name)?;
                 check_name(Field::ClassName, class_name)
             }
-            Row::Item { object, name, value } => {
+            Row::Item { object, name, value } | Row::ExpiringItem { object, name, value, .. } => {
                 check_imported_id(Field::ObjectId, *object)?;
                 check_name(Field::Name, name)?;
-                check_value(value.len())
+                check_value(value.len())?;
+                check_bounds(Field::ExpireMs, self.remaining_ms().unwrap_or(0), 0..=LIFETIME_MS_MAX)
             }
         }
     }
@@ -164,7 +194,9 @@ impl Row {
                 name.len() + group.as_ref().map_or(0, String::len)
             }
             Row::Object { name, class_name, .. } => name.len() + class_name.len(),
-            Row::Item { name, value, .. } => name.len() + value.len(),
+            Row::Item { name, value, .. } | Row::ExpiringItem { name, value, .. } => {
+                name.len() + value.len()
+            }
         }
     }
 }
@@ -181,7 +213,9 @@ impl std::fmt::Display for Row {
             Row::Master { id, name, .. } => spell_named("master", *id, name),
             Row::ChangeSource { id, name, group } => spell_source(*id, name, group.as_deref()),
             Row::Object { id, name, class_name } => spell_object(*id, name, class_name),
-            Row::Item { object, name, value } => spell_item(*object, name, value),
+            Row::Item { object, name, value } | Row::ExpiringItem { object, name, value, .. } => {
+                spell_item(*object, name, value)
+            }
         })
     }
 }

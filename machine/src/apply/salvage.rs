@@ -6,6 +6,7 @@ use crate::base::chunks::Hash;
 use crate::base::fault::Fault;
 use crate::base::rows::{Kind, Made, State};
 use crate::connectors::objects::{self, Event, Found, uploads};
+use crate::connectors::values::lifetimes;
 
 impl State {
     /// Removes the stored objects that need one of the `lost` bodies, and returns those objects with their namespaces.
@@ -15,14 +16,17 @@ impl State {
     /// of [`State::into_successor`], either directly or by way of a backup.
     pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
         let made = &mut Made::default();
-        while let Some(deadline_ms) = uploads::first_deadline(self.view())? {
-            self.header.clock_ms = self.header.clock_ms.max(deadline_ms);
-            let Some(upload) = uploads::first_over(self.view())? else { break };
-            let mut rows = u64::MAX;
-            self.unrefused_step(0, Kind::Bookkeeping, made, |txn| {
-                uploads::clear(txn, upload, &mut rows)
-            })?;
-        }
+        lifetimes::paused(self, |state| {
+            while let Some(deadline_ms) = uploads::first_deadline(state.view())? {
+                state.header.clock_ms = state.header.clock_ms.max(deadline_ms);
+                let Some(upload) = uploads::first_over(state.view())? else { break };
+                let mut rows = u64::MAX;
+                state.unrefused_step(0, Kind::Bookkeeping, made, |txn| {
+                    uploads::clear(txn, upload, &mut rows)
+                })?;
+            }
+            Ok(())
+        })?;
         let mut removed = Vec::new();
         for event in self.rows().filter_map(|(key, value)| objects::event(key, Some(value))) {
             if let Event::Saved { namespace, id, .. } = event?

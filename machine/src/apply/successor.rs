@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
-//! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
+//! - A value with a lifetime keeps its remaining time.
+//! - All else with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
 //!   leases (with their claims, locks and queues). Ordinary clock ticks end them, so no connector needs special code.
 //! - Placeholders hold what the old leases held, for their whole ttl (`ownership/withheld.rs`).
 //! - Removals that had begun are complete, by the same ticks.
@@ -24,6 +25,7 @@ use crate::base::rows::{Kind, Made, State};
 use crate::base::table::Counter;
 use crate::connectors::ownership::{leases, withheld};
 use crate::connectors::trust;
+use crate::connectors::values::lifetimes;
 
 /// The counters that issue ids.
 const IDS: [Counter; 4] =
@@ -56,10 +58,18 @@ impl State {
             (self.header.level..level::PEER_MIN).map(|from| Request::raise(from + 1, random));
         // Expire all leases in one clock jump. Otherwise a waiting lease could be granted what an expired lease held.
         let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
-        self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;
-        while let Some(clock_ms) = self.next_deadline_ms() {
-            self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: Vec::new() }))?;
-        }
+        let jump = Entry { clock_ms, wall_ms, requests: raises.collect() };
+        lifetimes::paused(&mut self, |state| {
+            state.apply_next(Payload::Batch(&jump))?;
+            while let Some(clock_ms) = state.next_deadline_ms() {
+                state.apply_next(Payload::Batch(&Entry {
+                    clock_ms,
+                    wall_ms,
+                    requests: Vec::new(),
+                }))?;
+            }
+            Ok(())
+        })?;
         let made = &mut Made::default();
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             for counter in IDS {

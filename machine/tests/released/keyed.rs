@@ -16,6 +16,10 @@ pub(super) fn commands() -> super::commands::Frozen {
     // Since feature level 6.
     let write = Write::Claimed { changesource: "s".to_owned(), token: 4, value: value.clone() };
     let claimed = keyed::Command { key: Key::Numbered { sender: 2, seq: 3 }, owner: None, write };
+    // Since feature level 7.
+    let write =
+        Write::Expiring { expire_ms: 9, claim: Some(("s".to_owned(), 4)), value: value.clone() };
+    let expiring = keyed::Command { write, ..claimed };
     let key = Key::Named { hash: 9, request: [7; 16] };
     let put = Command::Keyed(keyed::Command { key, owner: Some(8), write: Write::Value(value) });
     let lock = |write| {
@@ -36,6 +40,10 @@ pub(super) fn commands() -> super::commands::Frozen {
         (lock(LockWrite::GiveUp { lease: 5 }), "0d0102030001016e016c0205"),
         (lock(LockWrite::Release { token: 5 }), "0d0102030001016e016c0305"),
         (Command::Keyed(claimed), "0d0102030002017304016e016f0163016b01010105010001016c06000176"),
+        (
+            Command::Keyed(expiring),
+            "0d01020300030901017304016e016f0163016b01010105010001016c06000176",
+        ),
     ]
 }
 

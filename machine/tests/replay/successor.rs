@@ -3,17 +3,20 @@
 
 use holdfast_machine::{
     Bytes, Fault, State, Succession, changesources, level, locks, masters, objects, sessions,
+    values,
 };
 
 const FLOOR: u64 = 1 << 50;
-/// The prefixes of tables that a restore keeps: objects, values, variables, and names of masters and change sources.
-const KEPT: [u8; 6] = [0x20, 0x21, 0x22, 0x31, 0x41, 0x50];
+/// The prefixes of tables that a restore keeps: objects, values and their deadlines, variables, and names of masters
+/// and change sources.
+const KEPT: [u8; 7] = [0x20, 0x21, 0x22, 0x26, 0x31, 0x41, 0x50];
 
 pub(crate) fn check(old: &State) {
     let succession = Succession { floor: FLOOR, random: 7, wall_ms: 0, members: b"one" };
     let new = old.clone().into_successor(succession).expect("no fault");
     assert_eq!(new.audit(), Ok(Vec::new()));
     assert_eq!(kept(&new), kept(old));
+    check_values(old, &new).expect("no fault");
     let open = [sessions::count(&new), masters::alive_count(&new), objects::upload_count(&new)];
     assert_eq!(open, [Ok(0), masters::alive_count(old), Ok(0)]);
     check_locks(old, &new).expect("no fault");
@@ -23,6 +26,17 @@ pub(crate) fn check(old: &State) {
     assert_eq!(new.header().level, old.header().level.max(level::PEER_MIN));
     let bodies: Vec<_> = objects::chunks(old).collect();
     assert!(objects::chunks(&new).all(|body| bodies.contains(&body)));
+}
+
+/// Each value has the time left that it had.
+fn check_values(old: &State, new: &State) -> Result<(), Fault> {
+    for (namespace, _) in old.usage() {
+        for object in values::list_objects(old, namespace, 0, 0)?.items {
+            let list = |state| values::list(state, namespace, object.id, "", 0);
+            assert_eq!(list(new)?, list(old)?);
+        }
+    }
+    Ok(())
 }
 
 fn check_locks(old: &State, new: &State) -> Result<(), Fault> {

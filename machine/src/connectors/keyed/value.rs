@@ -11,7 +11,7 @@ use crate::base::operation::{Context, Operation as _};
 use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
 use crate::base::table::{Txn, View};
 use crate::connectors::ownership::locks;
-use crate::connectors::values;
+use crate::connectors::values::{self, Lifetime};
 
 /// Maximum number of revisions in the conditions of one write. Clients usually give one.
 pub const REVISIONS_MAX: usize = 64;
@@ -107,9 +107,9 @@ impl Revisions {
 }
 
 impl Value {
-    pub(super) fn validate(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self, lifetime: Lifetime) -> Result<(), Refusal> {
         self.create_object().validate()?;
-        self.command(1).validate()?;
+        self.command(1, lifetime).validate()?;
         self.fence.iter().try_for_each(|(lock, _)| check_name(Field::Lock, lock))?;
         let listed = self.conditions.listed() as u64;
         check_bounds(Field::Comparisons, listed, 0..=REVISIONS_MAX as u64)
@@ -124,13 +124,18 @@ impl Value {
         names + self.bytes.len() + REVISION_BYTES * self.conditions.listed()
     }
 
-    pub(super) fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
+    pub(super) fn growth(&self, view: View<'_>, lifetime: Lifetime) -> Result<u64, Fault> {
         let object = if self.deletes { 0 } else { self.create_object().growth(view)? };
         // Use the id 0 for a missing object. No object has that id, so the value counts as new.
-        Ok(object + self.command(self.object_id(view)?.unwrap_or(0)).growth(view)?)
+        Ok(object + self.command(self.object_id(view)?.unwrap_or(0), lifetime).growth(view)?)
     }
 
-    pub(super) fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<ValueOutcome, Stop> {
+    pub(super) fn apply(
+        &self,
+        txn: &mut Txn<'_>,
+        context: Context,
+        lifetime: Lifetime,
+    ) -> Result<ValueOutcome, Stop> {
         if let Some((lock, token)) = &self.fence {
             locks::check(txn.view(), &self.namespace, lock, *token)?;
         }
@@ -144,7 +149,7 @@ impl Value {
         self.create_object().apply(txn, context)?;
         let missing = Fault::Contradiction { what: "no object after revision", id: txn.revision };
         let object = self.object_id(txn.view())?.ok_or(missing)?;
-        self.command(object).apply(txn, context)?;
+        self.command(object, lifetime).apply(txn, context)?;
         let is_new = mod_revision.is_none();
         let written = |mod_revision| ValueOutcome::Written { mod_revision, is_new };
         Ok(self.mod_revision(txn.view())?.map_or(ValueOutcome::Deleted, written))
@@ -166,12 +171,13 @@ impl Value {
     }
 
     /// Returns the command that a client with a session would send for the same write.
-    fn command(&self, object: i64) -> values::Command {
+    fn command(&self, object: i64, lifetime: Lifetime) -> values::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         if self.deletes {
             return values::Command::Delete { namespace, object, name, fence: None };
         }
         let (value, if_revision, fence, noted_revision) = (self.bytes.clone(), None, None, None);
         values::Command::Set { namespace, object, name, value, if_revision, fence, noted_revision }
+            .with_lifetime(lifetime)
     }
 }

@@ -16,7 +16,8 @@
 //!   is a `Set` ever skipped because of a write from its own session.
 //! - A write's `fence` names a claim on a change source. Once that claim has ended, the write changes nothing. A
 //!   `Create` that carries a token creates nothing unless the token belongs to the value's current creator.
-//! - Writing a value equal to the current one changes no row and no revision.
+//! - Writing a value equal to the current one changes at most its [`Lifetime`]. The value keeps its revision, and
+//!   watchers get no event. A `Set` that renews the lifetime in this way loses no race.
 //!
 //! # What it leaves out
 //!
@@ -25,27 +26,35 @@
 
 pub mod creators;
 pub(crate) mod edit;
+pub(crate) mod lifetimes;
 mod read;
 mod remove;
 mod rows;
+mod write;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::read::{Found, Listed, Object, Page, get, get_many, list, list_objects, object_id};
+pub use self::lifetimes::{Lifetime, next_expiry_ms};
+pub use self::read::{
+    Found, Listed, Object, Page, get, get_many, list, list_objects, list_prefix, object_id,
+};
 pub(crate) use self::remove::{
     first_object, object_key, remove_name, remove_within, stored_object,
 };
-pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe};
+pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe, is_renewal};
+pub use self::write::Write;
+pub(crate) use self::write::{current, delete, import_item, put, put_growth};
 use crate::base::describe::{self, Clash};
 use crate::base::encoding::raw;
 use crate::base::fault::{Fault, Stop};
 use crate::base::operation::{Context, Operation};
-use crate::base::refusal::{Field, Refusal, check_id, check_name, check_value};
+use crate::base::refusal::{Field, Refusal, check_id, check_name};
 use crate::base::table::{self, Counter, Txn, View};
 use crate::base::{Bytes, level, removing};
-use crate::connectors::ownership::changesources::{self, Fence};
-use crate::connectors::values::edit::{Edit, Edited};
-use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECTS};
+use crate::connectors::ownership::changesources::Fence;
+use crate::connectors::values::edit::Edit;
+use crate::connectors::values::rows::{ITEMS, ItemKey, Named, OBJECTS};
+use crate::connectors::values::write::Put;
 
 /// A command that creates an object or changes its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +106,17 @@ pub enum Command {
         /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
     },
+    /// A `Set`, a `Create` or an `Edit` that says what becomes of the value's lifetime; see [`Command::with_lifetime`].
+    /// Requires feature level 7 ([`level::LIFETIMES`]).
+    Expiring {
+        namespace: String,
+        object: i64,
+        name: String,
+        /// If set, the write is refused unless the writer still holds this claim on a change source.
+        fence: Option<Fence>,
+        lifetime: Lifetime,
+        write: Write,
+    },
 }
 
 /// The result of a command on an object or its values.
@@ -139,120 +159,72 @@ pub enum Reply {
     },
 }
 
+/// What a command does. A write looks the same here with and without a lifetime.
+enum Action<'a> {
+    /// Finds or creates the object with this namespace, name and class.
+    Find((&'a str, &'a str, &'a str)),
+    Put(Put<'a>),
+    Delete(ItemKey<'a>, Option<Fence>),
+}
+
 impl Operation for Command {
     type Reply = Reply;
 
     fn validate(&self) -> Result<(), Refusal> {
         check_name(Field::Namespace, self.namespace())?;
-        match self {
-            Command::GetObjectId { name, class_name, .. } => {
+        match self.action() {
+            Action::Find((_, name, class_name)) => {
                 check_name(Field::Name, name)?;
                 check_name(Field::ClassName, class_name)
             }
-            Command::Set { object, name, value, fence, .. }
-            | Command::Create { object, name, value, fence, .. } => {
-                check_item(*object, name, *fence)?;
-                check_value(value.len())
+            Action::Put(put) => {
+                check_item(put.item, put.fence)?;
+                put.write.validate()?;
+                put.lifetime.validate()
             }
-            Command::Delete { object, name, fence, .. } => check_item(*object, name, *fence),
-            Command::Edit { object, name, edit, fence, .. } => {
-                check_item(*object, name, *fence)?;
-                edit.validate()
-            }
+            Action::Delete(item, fence) => check_item(item, fence),
         }
     }
 
     fn level(&self) -> u32 {
-        if matches!(self, Command::Edit { .. }) { level::EDITS } else { level::FIRST }
+        match self {
+            Command::Expiring { .. } => level::LIFETIMES,
+            Command::Edit { .. } => level::EDITS,
+            Command::GetObjectId { .. }
+            | Command::Set { .. }
+            | Command::Create { .. }
+            | Command::Delete { .. } => level::FIRST,
+        }
     }
 
     fn text_bytes(&self) -> usize {
         self.namespace().len()
-            + match self {
-                Command::GetObjectId { name, class_name, .. } => name.len() + class_name.len(),
-                Command::Set { name, value, .. } | Command::Create { name, value, .. } => {
-                    name.len() + value.len()
-                }
-                Command::Delete { name, .. } => name.len(),
-                Command::Edit { name, edit, .. } => name.len() + edit.bytes_max(),
+            + match self.action() {
+                Action::Find((_, name, class_name)) => name.len() + class_name.len(),
+                Action::Put(put) => put.item.2.len() + put.write.bytes_max(),
+                Action::Delete((_, _, name), _) => name.len(),
             }
     }
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
-        Ok(match self {
-            Command::GetObjectId { namespace, name, class_name } => {
-                let key = (namespace.as_str(), name.as_str(), class_name.as_str());
-                match OBJECT_IDS.contains(view, key) {
-                    true => 0,
-                    false => table::of_rows(2, 2 * self.text_bytes()),
-                }
-            }
-            Command::Set { namespace, object, name, value, .. }
-            | Command::Create { namespace, object, name, value, .. } => {
-                match ITEMS.get(view, (namespace.as_str(), *object, name.as_str()))? {
-                    Some(item) => value.len().saturating_sub(item.value.len()) as u64,
-                    None => table::of_rows(1, self.text_bytes()),
-                }
-            }
-            Command::Delete { .. } => 0,
-            Command::Edit { namespace, object, name, edit, .. } => {
-                match ITEMS.get(view, (namespace.as_str(), *object, name.as_str()))? {
-                    Some(item) => edit.growth(item.value),
-                    None => table::of_rows(1, self.text_bytes()),
-                }
-            }
-        })
+        match self.action() {
+            Action::Find(names) if OBJECT_IDS.contains(view, names) => Ok(0),
+            Action::Find(names) => Ok(object_growth(names)),
+            Action::Put(put) => put.growth(view),
+            Action::Delete(..) => Ok(0),
+        }
     }
 
     fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
-        let (other_revision, is_absent) = match judge(txn.view(), context.session, self)? {
-            Verdict::Stands(reply) => return Ok(reply),
-            Verdict::Change { other_revision, is_absent } => (other_revision, is_absent),
-        };
-        let (writer, mod_revision) = (context.session, txn.revision);
-        match self {
-            Command::GetObjectId { namespace, name, class_name } => {
-                let id = Counter::Objects.next_id(txn)?;
-                let key = (namespace.as_str(), name.as_str(), class_name.as_str());
-                OBJECT_IDS.put(txn, key, &id)?;
-                let named = Named { name: name.clone(), class_name: class_name.clone() };
-                OBJECTS.put(txn, (namespace.as_str(), id), &named)?;
-                Ok(Reply::ObjectId(id))
-            }
-            Command::Set { namespace, object, name, value, .. } => {
-                let item = Item { mod_revision, writer, other_revision, value };
-                ITEMS.put(txn, (namespace.as_str(), *object, name.as_str()), &item)?;
-                if is_absent {
-                    creators::dismiss(txn, (namespace, *object, name))?;
-                }
-                Ok(Reply::Written { written: true, mod_revision, found: true, value: None })
-            }
-            Command::Create { namespace, object, name, value, .. } => {
-                let item = Item { mod_revision, writer, other_revision, value };
-                ITEMS.put(txn, (namespace.as_str(), *object, name.as_str()), &item)?;
-                creators::dismiss(txn, (namespace, *object, name))?;
-                Ok(Reply::Created { created: true, mod_revision, value: None })
-            }
-            Command::Delete { namespace, object, name, .. } => {
-                Ok(Reply::Deleted(ITEMS.delete(txn, (namespace.as_str(), *object, name.as_str()))))
-            }
-            Command::Edit { namespace, object, name, edit, .. } => {
-                let key = (namespace.as_str(), *object, name.as_str());
-                let present = ITEMS.get(txn.view(), key)?;
-                let Edited { value, sum } = edit.of(present.as_ref().map(|item| item.value))?;
-                let length = value.len() as u64;
-                if let Some(item) = present.filter(|item| item.value == value) {
-                    return Ok(Reply::Edited { mod_revision: item.mod_revision, length, sum });
-                }
-                ITEMS.put(
-                    txn,
-                    key,
-                    &Item { mod_revision, writer, other_revision, value: &value },
-                )?;
-                if is_absent {
-                    creators::dismiss(txn, key)?;
-                }
-                Ok(Reply::Edited { mod_revision, length, sum })
+        match self.action() {
+            Action::Find(names) => Ok(Reply::ObjectId(match find_object(txn.view(), names)? {
+                Some(id) => id,
+                None => create_object(txn, names)?,
+            })),
+            Action::Put(put) => put.apply(txn, context.session),
+            Action::Delete(item, fence) => {
+                write::check_writable(txn.view(), item, fence)?;
+                Ok(Reply::Deleted(delete(txn, item)?))
             }
         }
     }
@@ -266,41 +238,52 @@ impl Operation for Command {
     }
 
     fn contends_for(&self) -> Option<Vec<u8>> {
-        match self {
-            Command::Set { if_revision: Some(_), .. } => self.item_key(),
-            Command::Set { .. }
-            | Command::GetObjectId { .. }
-            | Command::Create { .. }
-            | Command::Delete { .. }
-            | Command::Edit { .. } => None,
-        }
+        let Action::Put(put) = self.action() else { return None };
+        matches!(put.write, Write::Set { if_revision: Some(_), .. }).then(|| item_key(put.item))
     }
 
     fn known(&self, view: View<'_>, context: Context) -> Result<Option<Reply>, Stop> {
-        Ok(match judge(view, context.session, self)? {
-            Verdict::Stands(reply) => Some(reply),
-            Verdict::Change { .. } => None,
+        Ok(match self.action() {
+            Action::Find(names) => find_object(view, names)?.map(Reply::ObjectId),
+            Action::Put(put) => put.known(view, context.session)?,
+            Action::Delete(item, fence) => {
+                write::to_write(view, item, fence)?.is_none().then_some(Reply::Deleted(false))
+            }
         })
     }
 }
 
 impl Command {
+    /// Makes a `Set`, a `Create` or an `Edit` treat the value's lifetime in this way. By themselves, a `Set` removes
+    /// the lifetime and the other two keep it. A command that needs no change stays as it is, and so keeps its level.
+    #[must_use]
+    pub fn with_lifetime(self, lifetime: Lifetime) -> Command {
+        match self.action() {
+            Action::Put(put) if put.lifetime != lifetime => {
+                let Put { item: (namespace, object, name), fence, write, .. } = put;
+                let (namespace, name) = (namespace.to_owned(), name.to_owned());
+                Command::Expiring { namespace, object, name, fence, lifetime, write }
+            }
+            Action::Put(_) | Action::Find(_) | Action::Delete(..) => self,
+        }
+    }
+
     /// The key of the item that the command writes.
     pub(crate) fn item_key(&self) -> Option<Vec<u8>> {
-        match self {
-            Command::GetObjectId { .. } => None,
-            Command::Set { namespace, object, name, .. }
-            | Command::Create { namespace, object, name, .. }
-            | Command::Delete { namespace, object, name, .. }
-            | Command::Edit { namespace, object, name, .. } => {
-                Some(item_key((namespace, *object, name)))
-            }
+        match self.action() {
+            Action::Find(_) => None,
+            Action::Put(Put { item, .. }) | Action::Delete(item, _) => Some(item_key(item)),
         }
     }
 
     /// Stores `revision` in an unconditional `Set`, when the leader checks the `Set` for the first time.
     pub(crate) fn note(&mut self, revision: u64) {
-        if let Command::Set { if_revision: None, noted_revision, .. } = self {
+        if let Command::Set { if_revision: None, noted_revision, .. }
+        | Command::Expiring {
+            write: Write::Set { if_revision: None, noted_revision, .. },
+            ..
+        } = self
+        {
             noted_revision.get_or_insert(revision);
         }
     }
@@ -311,12 +294,51 @@ impl Command {
             | Command::Set { namespace, .. }
             | Command::Create { namespace, .. }
             | Command::Delete { namespace, .. }
-            | Command::Edit { namespace, .. } => namespace,
+            | Command::Edit { namespace, .. }
+            | Command::Expiring { namespace, .. } => namespace,
+        }
+    }
+
+    fn action(&self) -> Action<'_> {
+        let plain = |item, fence, write: Write| {
+            Action::Put(Put { item, fence, lifetime: write.plain_lifetime(), write })
+        };
+        match *self {
+            Command::GetObjectId { ref namespace, ref name, ref class_name } => {
+                Action::Find((namespace, name, class_name))
+            }
+            Command::Set {
+                ref namespace,
+                object,
+                ref name,
+                ref value,
+                if_revision,
+                fence,
+                noted_revision,
+            } => {
+                let write = Write::Set { value: value.clone(), if_revision, noted_revision };
+                plain((namespace, object, name), fence, write)
+            }
+            Command::Create { ref namespace, object, ref name, ref value, fence, token } => plain(
+                (namespace, object, name),
+                fence,
+                Write::Create { value: value.clone(), token },
+            ),
+            Command::Delete { ref namespace, object, ref name, fence } => {
+                Action::Delete((namespace, object, name), fence)
+            }
+            Command::Edit { ref namespace, object, ref name, ref edit, fence } => {
+                plain((namespace, object, name), fence, Write::Edit(edit.clone()))
+            }
+            Command::Expiring { ref namespace, object, ref name, fence, lifetime, ref write } => {
+                let (item, write) = ((&**namespace, object, &**name), write.clone());
+                Action::Put(Put { item, fence, lifetime, write })
+            }
         }
     }
 }
 
-fn check_item(object: i64, name: &str, fence: Option<Fence>) -> Result<(), Refusal> {
+fn check_item((_, object, name): ItemKey<'_>, fence: Option<Fence>) -> Result<(), Refusal> {
     check_id(Field::ObjectId, object)?;
     check_name(Field::Name, name)?;
     fence.map_or(Ok(()), |fence| check_id(Field::ChangeSourceId, fence.changesource))
@@ -348,124 +370,28 @@ pub(crate) fn import_object(
     Ok(Ok(true))
 }
 
-/// Imports an item. Returns false if it already exists.
-pub(crate) fn import_item(
-    txn: &mut Txn<'_>,
-    session: u64,
-    item: (&str, i64, &str),
-    value: &[u8],
-) -> Result<Result<bool, Clash>, Stop> {
-    if let Some(found) = item_to_write(txn.view(), item, None)? {
-        let clash = || Clash(describe::spell_item(item.1, item.2, found.value));
-        return Ok(if found.value == value { Ok(false) } else { Err(clash()) });
-    }
-    let (mod_revision, writer, other_revision) = (txn.revision, session, 0);
-    ITEMS.put(txn, item, &Item { mod_revision, writer, other_revision, value })?;
-    creators::dismiss(txn, item)?;
-    Ok(Ok(true))
-}
-
-/// The effect that a command would have.
-pub(crate) enum Verdict {
-    /// The command would change nothing. The field is the reply to send.
-    Stands(Reply),
-    /// The command changes something.
-    Change {
-        /// The newest revision at which a session other than the caller's wrote the item; 0 if none did.
-        other_revision: u64,
-        /// Whether the item does not exist.
-        is_absent: bool,
-    },
-}
-
-/// Decides a command's effect in this state. The leader also calls this function before proposing the command.
-pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<Verdict, Stop> {
-    let (item, reply) = match command {
-        Command::GetObjectId { namespace, name, class_name } => {
-            let key = (namespace.as_str(), name.as_str(), class_name.as_str());
-            (None, OBJECT_IDS.get(view, key)?.map(Reply::ObjectId))
-        }
-        Command::Set {
-            namespace, object, name, value, if_revision, fence, noted_revision, ..
-        } => {
-            let item = item_to_write(view, (namespace, *object, name), *fence)?;
-            let present = item.as_ref();
-            let lost = match (if_revision, noted_revision) {
-                (Some(revision), _) => present.map_or(0, |item| item.mod_revision) != *revision,
-                (None, Some(noted)) => {
-                    present.is_some_and(|item| item.others_wrote(session) > *noted)
-                }
-                (None, None) => false,
-            };
-            let is_equal = present.is_some_and(|item| item.value == &**value);
-            let reply = (lost || is_equal).then(|| Reply::Written {
-                written: !lost,
-                mod_revision: present.map_or(0, |item| item.mod_revision),
-                found: present.is_some(),
-                value: present.filter(|_| lost).and_then(Item::value_for_reply),
-            });
-            (item, reply)
-        }
-        Command::Create { namespace, object, name, fence, token, .. } => {
-            let item = item_to_write(view, (namespace, *object, name), *fence)?;
-            if let (None, Some(token)) = (&item, token) {
-                creators::check(view, (namespace, *object, name), *token)?;
-            }
-            let reply = item.as_ref().map(|item| Reply::Created {
-                created: false,
-                mod_revision: item.mod_revision,
-                value: item.value_for_reply(),
-            });
-            (item, reply)
-        }
-        Command::Delete { namespace, object, name, fence } => {
-            let item = item_to_write(view, (namespace, *object, name), *fence)?;
-            let reply = item.is_none().then_some(Reply::Deleted(false));
-            (item, reply)
-        }
-        // An edit always goes through the Raft log, because its result depends on all earlier entries.
-        Command::Edit { namespace, object, name, fence, .. } => {
-            (item_to_write(view, (namespace, *object, name), *fence)?, None)
-        }
-    };
-    let is_absent = item.is_none();
-    let other_revision = item.map_or(0, |item| item.others_wrote(session));
-    Ok(reply.map_or(Verdict::Change { other_revision, is_absent }, Verdict::Stands))
-}
-
 /// The id of the object with this namespace, name and class, if it exists.
 pub(crate) fn find_object(view: View<'_>, names: (&str, &str, &str)) -> Result<Option<i64>, Fault> {
     OBJECT_IDS.get(view, names)
 }
 
+/// Creates an object whose name is free, and returns its id.
+pub(crate) fn create_object(txn: &mut Txn<'_>, names: (&str, &str, &str)) -> Result<i64, Fault> {
+    let ((namespace, name, class_name), id) = (names, Counter::Objects.next_id(txn)?);
+    OBJECT_IDS.put(txn, names, &id)?;
+    let named = Named { name: name.to_owned(), class_name: class_name.to_owned() };
+    OBJECTS.put(txn, (namespace, id), &named)?;
+    Ok(id)
+}
+
+/// Maximum number of bytes that [`create_object`] adds to the state.
+pub(crate) fn object_growth((namespace, name, class_name): (&str, &str, &str)) -> u64 {
+    table::of_rows(2, 2 * (namespace.len() + name.len() + class_name.len()))
+}
+
 /// The key of an item's row.
-pub(crate) fn item_key(item: (&str, i64, &str)) -> Vec<u8> {
+pub(crate) fn item_key(item: ItemKey<'_>) -> Vec<u8> {
     ITEMS.key(item)
-}
-
-/// Returns the revision of an item's value, and the value itself if it fits in a reply. Returns `None` if there is no
-/// value. Refuses if the object does not exist.
-pub(crate) fn current(
-    view: View<'_>,
-    item: (&str, i64, &str),
-) -> Result<Option<(u64, Option<Bytes>)>, Stop> {
-    let item = item_to_write(view, item, None)?;
-    Ok(item.map(|item| (item.mod_revision, item.value_for_reply())))
-}
-
-/// Checks that the caller may write to an item, and returns the current item.
-fn item_to_write<'a>(
-    view: View<'a>,
-    (namespace, object, name): (&str, i64, &str),
-    fence: Option<Fence>,
-) -> Result<Option<Item<'a>>, Stop> {
-    if let Some(fence) = fence {
-        changesources::check_fence(view, namespace, fence)?;
-    }
-    if !rows::exists(view, namespace, object) {
-        return Err(Refusal::UnknownObject { id: object }.into());
-    }
-    Ok(ITEMS.get(view, (namespace, object, name))?)
 }
 
 /// The event that watchers get for a changed row.

@@ -1,8 +1,8 @@
 //! Removes the rows of an object, for [`removal`](crate::removal).
 
-use super::creators;
 use super::read::Object;
 use super::rows::{self, ITEMS, Named, OBJECT_IDS, OBJECTS};
+use super::{creators, lifetimes};
 use crate::base::fault::{Fault, Stop};
 use crate::base::refusal::Refusal;
 use crate::base::removing;
@@ -24,7 +24,13 @@ pub(crate) fn remove_within(
     rows: &mut u64,
 ) -> Result<(), Fault> {
     creators::dismiss_within(txn, namespace, id, rows)?;
-    ITEMS.delete_within(txn, (namespace, id), rows);
+    for (key, row) in ITEMS.delete_within(txn, (namespace, id), rows) {
+        if lifetimes::count(txn.view()) > 0
+            && let Some(((_, _, name), Some(item))) = ITEMS.row(&key, Some(&row)).transpose()?
+        {
+            lifetimes::reindex(txn, (namespace, id, &name), item.deadline_ms, None)?;
+        }
+    }
     // A spent budget tells the caller that rows are left, so the object's own two rows must not spend it.
     if *rows > 2 {
         *rows -= 2;

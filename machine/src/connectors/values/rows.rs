@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::lifetimes;
 use crate::base::describe::spell_value;
-use crate::base::encoding::raw;
+use crate::base::encoding::{self, CodecError, raw};
 use crate::base::fault::Fault;
+use crate::base::rows::Change;
 use crate::base::table::{Described, Table, Value, View};
 use crate::base::{Bytes, limits, removing};
 
@@ -14,6 +16,12 @@ pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object
 pub(crate) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
 /// Items by namespace, object and name.
 pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
+
+/// The version of an item's row that has a deadline before the fields of version 1.
+const EXPIRING_VERSION: u8 = 2;
+
+/// The namespace, the object and the name of an item.
+pub(crate) type ItemKey<'a> = (&'a str, i64, &'a str);
 
 /// An object's name and class. Never changes.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,22 +46,44 @@ pub(super) struct Item<'a> {
     pub(super) other_revision: u64,
     #[serde(borrow, serialize_with = "raw::serialize")]
     pub(super) value: &'a [u8],
+    /// When the value expires, on the [lifetime clock](lifetimes).
+    #[serde(skip)]
+    pub(super) deadline_ms: Option<u64>,
 }
 
 impl std::fmt::Debug for Item<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Item")
-            .field("mod_revision", &self.mod_revision)
+        let mut item = f.debug_struct("Item");
+        item.field("mod_revision", &self.mod_revision)
             .field("writer", &self.writer)
             .field("other_revision", &self.other_revision)
-            .field("value", &spell_value(self.value))
-            .finish()
+            .field("value", &spell_value(self.value));
+        if let Some(deadline_ms) = self.deadline_ms {
+            item.field("deadline_ms", &deadline_ms);
+        }
+        item.finish()
     }
 }
 
+/// A value without a lifetime is stored in version 1, which nodes at every feature level read.
 impl Value for Item<'_> {
     const VERSION: u8 = 1;
     type At<'a> = Item<'a>;
+
+    fn encode(item: &Item<'_>) -> Result<Bytes, CodecError> {
+        match item.deadline_ms {
+            None => encoding::encode_shared(Self::VERSION, item, Self::BYTES_MAX),
+            Some(ms) => encoding::encode_shared(EXPIRING_VERSION, &(ms, item), Self::BYTES_MAX),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self::At<'_>, CodecError> {
+        if bytes.first() == Some(&Self::VERSION) {
+            return encoding::decode(Self::VERSION, bytes, Self::BYTES_MAX);
+        }
+        let (ms, item) = encoding::decode(EXPIRING_VERSION, bytes, Self::BYTES_MAX)?;
+        Ok(Item { deadline_ms: Some(ms), ..item })
+    }
 }
 
 impl Item<'_> {
@@ -65,6 +95,12 @@ impl Item<'_> {
     pub(super) fn value_for_reply(&self) -> Option<Bytes> {
         (self.value.len() <= limits::REPLY_VALUE_BYTES_MAX).then(|| self.value.into())
     }
+}
+
+/// Whether a change rewrites a value's row only for its lifetime. Such a row keeps an earlier revision.
+pub(crate) fn is_renewal(change: &Change) -> bool {
+    let row = change.value.as_deref().filter(|_| !change.is_new && ITEMS.has(&change.key));
+    row.is_some_and(|row| Item::decode(row).is_ok_and(|item| item.mod_revision < change.revision))
 }
 
 /// Whether requests find an object. One that is being removed still has its row.
@@ -83,8 +119,8 @@ pub(crate) fn class_of(
 
 /// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
-    let of_object = OBJECTS.describe(key, value);
-    of_object.or_else(|| OBJECT_IDS.describe(key, value)).or_else(|| ITEMS.describe(key, value))
+    let of_object = OBJECTS.describe(key, value).or_else(|| OBJECT_IDS.describe(key, value));
+    of_object.or_else(|| ITEMS.describe(key, value)).or_else(|| lifetimes::describe(key, value))
 }
 
 /// Appends any violations of the invariants of these rows.
@@ -104,8 +140,10 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
     if objects != OBJECT_IDS.scan_all(view).count() {
         broken.push(format!("{objects} objects have more names"));
     }
+    let mut expiring = 0;
     for row in ITEMS.scan_all(view) {
         let ((namespace, object, name), item) = row?;
+        expiring += u64::from(item.deadline_ms.is_some());
         if !OBJECTS.contains(view, (namespace.as_str(), object)) {
             broken.push(format!("item {name} has no object {object}"));
         }
@@ -113,5 +151,5 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
             broken.push(format!("item {name} of object {object} is out of order: {item:?}"));
         }
     }
-    Ok(())
+    lifetimes::audit(view, expiring, broken)
 }
