@@ -8,15 +8,16 @@ pub(crate) fn detail(sentence: &str) -> &str {
 }
 
 /// The units of a duration and their lengths in milliseconds, longest first.
-const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+const DURATION_UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// The display name of a node id.
 pub fn node_name(id: u64) -> String {
     format!("n{id}")
 }
 
-/// Parses one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`. Rounds up to milliseconds, so that only zero
-/// is zero. A bare number is refused, because it could mean seconds or milliseconds.
+/// Parses one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`, `30d`. Rounds up to milliseconds, so that
+/// only zero is zero. A bare number is refused, because it could mean seconds or milliseconds.
 pub fn parse_duration(mut text: &str) -> Option<Duration> {
     let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
     // One pass over the units, so each must be shorter than the one before.
@@ -36,9 +37,11 @@ pub fn parse_duration(mut text: &str) -> Option<Duration> {
     }
 }
 
-/// Writes milliseconds as [`parse_duration`] reads them, in the longest unit that gives a whole number.
+/// Writes milliseconds as [`parse_duration`] reads them, in the longest unit that gives a whole number. One day is `24h`.
 pub fn spell_millis(millis: u64) -> String {
-    let fits = |(_, ms): &(&str, u64)| millis >= *ms && millis.is_multiple_of(*ms);
+    let fits = |&(unit, ms): &(&str, u64)| {
+        millis.is_multiple_of(ms) && millis / ms > u64::from(unit == "d")
+    };
     let (unit, ms) = DURATION_UNITS.into_iter().find(fits).unwrap_or(("s", 1000));
     format!("{}{unit}", millis / ms)
 }
@@ -149,6 +152,8 @@ mod tests {
             ("500ms", 500),
             ("10s", 10_000),
             ("2m", 120_000),
+            ("30d", 2_592_000_000),
+            ("1d12h", 129_600_000),
             ("1h0m0s", 3_600_000),
             ("1h30m1.5s", 5_401_500),
             ("0.0001s", 1),
@@ -161,6 +166,7 @@ mod tests {
             assert_eq!(parse_duration(wrong), None, "{wrong}");
         }
         assert_eq!([0, 500, 60_000, 86_400_000].map(spell_millis), ["0s", "500ms", "1m", "24h"]);
+        assert_eq!(spell_millis(2 * 86_400_000), "2d");
     }
 
     #[test]

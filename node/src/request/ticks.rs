@@ -7,12 +7,15 @@
 //! no matter how often the leader changes. The exception are the stored outcomes of HTTP writes: keeping them longer
 //! does no harm, so they get a tick only every few minutes.
 //!
-//! Ticks also remove the rows of large objects and namespaces. One is in flight at a time, at the pace of the store.
+//! The deadline of a value counts like a lease once it is *near*, within a minute. Distant ones get a tick each minute.
+//!
+//! Ticks also remove the rows of large objects and namespaces, and values that have expired together. One is in flight
+//! at a time, at the pace of the store.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::{State, objects, removal, sessions};
+use holdfast_machine::{objects, sessions, values};
 
 use super::leadership::{Epoch, Lead, Leader};
 use super::propose::Proposer;
@@ -28,13 +31,15 @@ const UNSTAMPED_MS_MAX: u64 = 1000;
 const UNSTAMPED_MS_MIN: u64 = 50;
 /// Time between two entries while only the outcomes of HTTP writes wait to expire, which takes an hour.
 const UNSTAMPED_OUTCOMES_MS: u64 = 600_000;
+/// A value's deadline is near from this many milliseconds before it. Ticks for distant ones are as far apart.
+const NEAR_MS: u64 = 60_000;
 /// Once a leader has advanced the clock by t, its next entry is due in t / `STAMPED_PARTS`, within the limits above.
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
-/// The pause between two ticks of a removal while the store is behind. Otherwise the removal would fill the store's
-/// queue, and every write would wait. In an idle cluster, a lease can end this much later.
-const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two ticks while the store is behind, unless an urgent deadline such as a lease's comes earlier.
+/// Otherwise a removal or a mass expiry would fill the store's queue, and every write would wait.
+const BULK_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
@@ -77,8 +82,7 @@ async fn tick(raft: &Raft, applied: &Applied, store: &StateStore, epoch: &Epoch)
         runtime::select! {
             () = wait_for(wait) => {
                 Proposer::tick(raft, epoch).await;
-                let yields = removal::has_work(&applied.state()) && store.is_behind();
-                runtime::sleep(if yields { REMOVAL_PAUSE } else { TICK_PAUSE }).await;
+                runtime::sleep(pause(applied, store, epoch)).await;
             }
             // A new entry advances the clock, and may have set an earlier deadline.
             changed = next_entry => if changed.is_err() { return },
@@ -91,16 +95,47 @@ fn time_to_tick(applied: &Applied, epoch: &Epoch, began_ms: u64) -> Option<Durat
     let state = applied.state();
     let deadline_ms = state.next_deadline_ms()?;
     let stamped_ms = state.header().clock_ms;
-    let unstamped_ms = match has_only_outcomes(&state) {
-        true => UNSTAMPED_OUTCOMES_MS,
-        false => unstamped_ms_max(stamped_ms.saturating_sub(began_ms), state.has_lease()),
+    let waiting = Waiting {
+        has_lease: state.has_lease(),
+        has_session: sessions::count(&state) != Ok(0) || objects::upload_count(&state) != Ok(0),
+        expiry_in_ms: values::next_expiry_ms(&state).map(|ms| ms.saturating_sub(stamped_ms)),
     };
+    let unstamped_ms = waiting.unstamped_ms(stamped_ms.saturating_sub(began_ms));
     Some(epoch.until(deadline_ms.min(stamped_ms + unstamped_ms)))
 }
 
-/// Whether nothing has a deadline, apart from the stored outcomes of HTTP writes.
-fn has_only_outcomes(state: &State) -> bool {
-    sessions::count(state) == Ok(0) && objects::upload_count(state) == Ok(0) && !state.has_lease()
+/// How long to wait after a tick.
+fn pause(applied: &Applied, store: &StateStore, epoch: &Epoch) -> Duration {
+    if !store.is_behind() {
+        return TICK_PAUSE;
+    }
+    let urgent = applied.state().next_urgent_deadline_ms();
+    urgent.map_or(BULK_PAUSE, |ms| epoch.until(ms).clamp(TICK_PAUSE, BULK_PAUSE))
+}
+
+/// What has a deadline, apart from the stored outcomes of HTTP writes.
+#[derive(Clone, Copy, Default)]
+struct Waiting {
+    has_lease: bool,
+    /// Whether there is a session or an upload.
+    has_session: bool,
+    /// The time from the last entry to the next expiry of a value.
+    expiry_in_ms: Option<u64>,
+}
+
+impl Waiting {
+    /// How long the leader may go without a log entry, once its entries have advanced the clock by `stamped_ms`.
+    fn unstamped_ms(self, stamped_ms: u64) -> u64 {
+        let near_in_ms = self.expiry_in_ms.map(|ms| ms.saturating_sub(NEAR_MS));
+        if self.has_lease || near_in_ms == Some(0) {
+            return unstamped_ms_max(stamped_ms, true);
+        }
+        let others = match self.has_session {
+            true => unstamped_ms_max(stamped_ms, false),
+            false => UNSTAMPED_OUTCOMES_MS,
+        };
+        near_in_ms.map_or(others, |near_in_ms| others.min(near_in_ms).min(NEAR_MS))
+    }
 }
 
 /// Returns how long a leader may go without a log entry, once its entries have advanced the clock by `stamped_ms`.
@@ -137,6 +172,23 @@ mod tests {
         }
         assert!(ticks(49, true).is_empty());
         assert_eq!(ticks(50, true), [50]);
+    }
+
+    // guarantee: value-lifetimes
+    #[test]
+    fn a_distant_expiry_gets_a_tick_each_minute_and_a_near_one_each_second() {
+        let expiry_ms = 200_000;
+        let next = |stamped: &u64| {
+            let expiry_in_ms = Some(expiry_ms - stamped);
+            Some(stamped + Waiting { expiry_in_ms, ..Waiting::default() }.unstamped_ms(*stamped))
+        };
+        let ticks: Vec<_> = std::iter::successors(Some(0), next).take(6).collect();
+        assert_eq!(ticks, [0, 60_000, 120_000, 140_000, 141_000, 142_000]);
+        let distant = Waiting { expiry_in_ms: Some(u64::MAX), ..Waiting::default() };
+        let day = 86_400_000;
+        assert_eq!(Waiting { has_session: true, ..distant }.unstamped_ms(day), 60_000);
+        assert_eq!(Waiting { has_lease: true, ..distant }.unstamped_ms(day), 1000);
+        assert_eq!(Waiting::default().unstamped_ms(0), UNSTAMPED_OUTCOMES_MS);
     }
 
     #[test]

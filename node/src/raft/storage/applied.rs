@@ -11,6 +11,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use holdfast_machine::{Change, State};
 
@@ -31,6 +32,8 @@ pub(crate) struct Applied {
     waiting: AtomicUsize,
     has_failed: AtomicBool,
     index: watch::Sender<u64>,
+    /// When the last entry was applied, or the node started.
+    applied_at: Mutex<runtime::Instant>,
     history: RwLock<History>,
     /// A copy of [`History::watches`].
     watches: AtomicUsize,
@@ -60,6 +63,7 @@ impl Applied {
     pub(super) fn new(state: State, pins: Pins) -> Applied {
         Applied {
             index: watch::channel(applied_index(&state)).0,
+            applied_at: Mutex::new(runtime::now()),
             history: RwLock::new(History::new(state.header().revision)),
             state: RwLock::new(state),
             waiting: AtomicUsize::new(0),
@@ -115,6 +119,11 @@ impl Applied {
     /// The index of the last applied entry.
     pub(crate) fn index(&self) -> u64 {
         *self.index.borrow()
+    }
+
+    /// The time since the last entry. A state that was read before this call is at least as old.
+    pub(crate) fn age(&self) -> Duration {
+        locked(&self.applied_at).elapsed()
     }
 
     /// Subscribes to the applied index.
@@ -209,7 +218,9 @@ impl Applied {
     ) {
         let (revision, index) = (draft.state().header().revision, applied_index(draft.state()));
         let marked = self.history_mut().append(changes, last_rows, revision);
-        locked(&self.interest).note_applied(runtime::now(), !marked.is_empty());
+        let now = runtime::now();
+        *locked(&self.applied_at) = now;
+        locked(&self.interest).note_applied(now, !marked.is_empty());
         let _replaced = match draft {
             Draft::InPlace(published) => {
                 drop(published);
@@ -225,6 +236,7 @@ impl Applied {
     pub(super) fn publish_installed(&self, state: State) -> State {
         let marked = self.history_mut().restart(state.header().revision);
         let index = applied_index(&state);
+        *locked(&self.applied_at) = runtime::now();
         let replaced = self.replace(state);
         self.announce(index, marked);
         replaced

@@ -89,13 +89,7 @@ impl Query {
 
     /// Parses a duration that has a unit, and returns it in milliseconds.
     pub(super) fn millis(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
-        let Some(text) = self.text(name) else { return Ok(None) };
-        let millis = parse_duration(text).map(words::millis).filter(|ms| range.contains(ms));
-        millis.map(Some).ok_or_else(|| {
-            let (min, max) = (spell_millis(*range.start()), spell_millis(*range.end()));
-            let help = format!("use a number with ms, s, m or h, from {min} to {max}");
-            wrong(name, text, &help)
-        })
+        self.text(name).map(|text| millis(name, text, range)).transpose()
     }
 
     /// Refuses a request that has the parameter `name` together with one of `others`.
@@ -105,6 +99,16 @@ impl Query {
             Err(Error::bad_request(format!("{name} does not go with {other}"), "leave one out"))
         })
     }
+}
+
+/// Parses the duration `name`, and returns it in milliseconds.
+pub(super) fn millis(name: &str, text: &str, range: RangeInclusive<u64>) -> Result<u64> {
+    let millis = parse_duration(text).map(words::millis).filter(|ms| range.contains(ms));
+    millis.ok_or_else(|| {
+        let (min, max) = (spell_millis(*range.start()), spell_millis(*range.end()));
+        let help = format!("use a number with ms, s, m, h or d, from {min} to {max}");
+        wrong(name, text, &help)
+    })
 }
 
 /// Refuses a name that is empty or longer than `NAME_BYTES_MAX`.
@@ -130,7 +134,7 @@ pub(super) fn digits(text: &str) -> Option<u64> {
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }
 
-fn wrong(name: &str, text: &str, help: &str) -> Error {
+pub(super) fn wrong(name: &str, text: &str, help: &str) -> Error {
     Error::bad_request(format!("{name} cannot be {}", quoted(text)), help)
 }
 
