@@ -54,7 +54,13 @@ fn acknowledged(history: &History) -> Vec<String> {
             continue;
         };
         let (
-            values::Command::Set { name, value, .. } | values::Command::Create { name, value, .. },
+            values::Command::Set { name, value, .. }
+            | values::Command::Create { name, value, .. }
+            | values::Command::Expiring {
+                name,
+                write: values::Write::Set { value, .. } | values::Write::Create { value, .. },
+                ..
+            },
             values::Reply::Written { written: true, mod_revision, .. }
             | values::Reply::Created { created: true, mod_revision, .. },
         ) = (command, reply)
