@@ -6,6 +6,7 @@ Importing the package and creating a client connect to nothing; the first call d
 from __future__ import annotations
 
 from holdfast import _pickled_names  # noqa: F401
+from holdfast._engine.scope import unfenced
 from holdfast.client import Client
 from holdfast.errors import (
     AccessDenied,
@@ -69,4 +70,5 @@ __all__ = [
     "StaleFence",
     "StandbyStatus",
     "Unavailable",
+    "unfenced",
 ]

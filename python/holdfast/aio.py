@@ -24,7 +24,7 @@ from holdfast import (
     state,
     watch,
 )
-from holdfast._engine import task
+from holdfast._engine import scope, task
 from holdfast._engine.task import wait
 from holdfast._facade import event_loop, waking
 from holdfast._facade import json_object as _json_object
@@ -51,7 +51,7 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background
 from holdfast._standby import standby as _standby
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
-    from holdfast.state import Created, Written
+    from holdfast.state import Created, JsonItem, Written
     from holdfast.watch import Change, WatchFilter
 
     P = ParamSpec("P")
@@ -145,11 +145,12 @@ class _UnderWay:
 
 def _on_this_loop(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, Any, bytes]]:
     """Wraps a user's function so that the engine can call it on this event loop."""
-    loop = asyncio.get_running_loop()
+    loop, around = asyncio.get_running_loop(), scope.current()
 
     async def run(arguments: tuple[Any, ...]) -> bytes:
-        made = function(*arguments)
-        return await made if inspect.isawaitable(made) else made
+        with scope.within(around):
+            made = function(*arguments)
+            return await made if inspect.isawaitable(made) else made
 
     async def call(*arguments: object) -> bytes:
         return await wait(waking.run(loop, partial(run, arguments)))
@@ -186,28 +187,46 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """See ``holdfast.client.JsonObject.get``."""
         return decode(key, await _started(self._core.get(key)), default)
 
-    async def set(self, key: str, value: Any) -> Any:
-        """See ``holdfast.client.JsonObject.set``."""
-        return decode(key, await _started(self._core.set(key, encode(key, value))), None)
+    async def get_item(self, key: str) -> JsonItem | None:
+        """See ``holdfast.client.JsonObject.get_item``."""
+        return _json_object.item(key, await _started(self._core.get_item(key)))
 
-    async def atomic_create(self, key: str, create: Callable[[], Any]) -> Any:
+    async def set(self, key: str, value: Any, *, expire: float | None = None) -> Any:
+        """See ``holdfast.client.JsonObject.set``."""
+        return decode(key, await _started(self._core.set(key, encode(key, value), expire)), None)
+
+    async def create(self, key: str, value: Any, *, expire: float | None = None) -> bool:
+        """See ``holdfast.client.JsonObject.create``."""
+        return await _started(self._core.create(key, encode(key, value), expire))
+
+    async def atomic_create(
+        self, key: str, create: Callable[[], Any], *, expire: float | None = None
+    ) -> Any:
         """See ``holdfast.client.JsonObject.atomic_create``."""
-        return await self._write(self._core.atomic_create, key, create)
+        return await self._write(self._core.atomic_create, key, create, expire)
 
     async def update(
-        self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT
+        self,
+        key: str,
+        change: Callable[[Any], Any],
+        default: Any = NO_DEFAULT,
+        *,
+        expire: float | None = None,
     ) -> Any:
         """See ``holdfast.client.JsonObject.update``."""
-        return await self._write(self._core.update, key, decoding(key, change, default))
+        return await self._write(self._core.update, key, decoding(key, change, default), expire)
 
+    add = awaitable(_json_object.NamedObject.add)
     delete = awaitable(_json_object.NamedObject.delete)
 
-    async def _write(self, write: _json_object.Write, key: str, make: Callable[..., Any]) -> Any:
+    async def _write(
+        self, write: _json_object.Write, key: str, make: Callable[..., Any], expire: float | None
+    ) -> Any:
         async def encoded(*old: bytes | None) -> bytes:
             made = make(*old)
             return encode(key, await made if inspect.isawaitable(made) else made)
 
-        return decode(key, await _started(write(key, _on_this_loop(encoded))))
+        return decode(key, await _started(write(key, _on_this_loop(encoded), expire)))
 
 
 class State(_OnEventLoop, AsyncState):
@@ -222,6 +241,7 @@ class State(_OnEventLoop, AsyncState):
     add = awaitable(state.State.add)
     append = awaitable(state.State.append)
     delete = awaitable(state.State.delete)
+    commit = awaitable(state.State.commit)
     list_objects = awaitable(state.State.list_objects)
     list_objects_page = awaitable(state.State.list_objects_page)
     list_state = awaitable(state.State.list_state)
@@ -237,9 +257,11 @@ class State(_OnEventLoop, AsyncState):
         """See ``holdfast.state.State.with_fence``."""
         return State(self._core.with_fence(fence))
 
-    async def atomic_create(self, object_id: int, name: str, create: Callable[[], Made]) -> Created:
+    async def atomic_create(
+        self, object_id: int, name: str, create: Callable[[], Made], *, expire: float | None = None
+    ) -> Created:
         """See ``holdfast.state.State.atomic_create``; ``create`` may be a coroutine function."""
-        creating = self._core.atomic_create(object_id, name, _on_this_loop(create))
+        creating = self._core.atomic_create(object_id, name, _on_this_loop(create), expire=expire)
         return await _started(creating)
 
     async def create_exclusive(
@@ -250,18 +272,24 @@ class State(_OnEventLoop, AsyncState):
         *,
         ttl: float = 2.0,
         wait: float = 60.0,
+        expire: float | None = None,
     ) -> Created:
         """See ``holdfast.state.State.create_exclusive``; ``create`` may be a coroutine function."""
         creating = self._core.create_exclusive(
-            object_id, name, _on_this_loop(create), ttl=ttl, wait=wait
+            object_id, name, _on_this_loop(create), ttl=ttl, wait=wait, expire=expire
         )
         return await _started(creating)
 
     async def update(
-        self, object_id: int, name: str, change: Callable[[bytes | None], Made]
+        self,
+        object_id: int,
+        name: str,
+        change: Callable[[bytes | None], Made],
+        *,
+        expire: float | None = None,
     ) -> Written:
         """See ``holdfast.state.State.update``; ``change`` may be a coroutine function."""
-        updating = self._core.update(object_id, name, _on_this_loop(change))
+        updating = self._core.update(object_id, name, _on_this_loop(change), expire=expire)
         return await _started(updating)
 
 
@@ -345,9 +373,9 @@ class LeaseHolder(_OnEventLoop, AsyncLease):
 class HeldClaim(ClaimFacade):
     """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
 
-    Its ``async with`` block can be entered once, and frees the claim at its end. Leaving it raises
-    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
-    in flight.
+    Its ``async with`` block can be entered once, fences the writes in it, and frees the claim at
+    its end. Leaving it raises ``LeaseLost`` if the claim was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     release = awaitable(held_claim.HeldClaim.release)
@@ -367,9 +395,9 @@ class HeldClaim(ClaimFacade):
 class HeldLock(LockFacade):
     """A lock that this program holds; see ``holdfast.locks.HeldLock``.
 
-    Its ``async with`` block can be entered once, and frees the lock at its end. Leaving it raises
-    ``LeaseLost`` if the lock was lost, unless the program has seen that or another exception is in
-    flight.
+    Its ``async with`` block can be entered once, fences the writes in it, and frees the lock at
+    its end. Leaving it raises ``LeaseLost`` if the lock was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     release = awaitable(locks.HeldLock.release)
@@ -391,7 +419,8 @@ class NamedLock(NamedLockFacade):
 
     Tasks can share it, and any task may release it. It is not reentrant: a second acquire by its
     holder waits for the release, as any other does. ``async with`` raises ``LockTaken`` if the lock
-    has a ``wait`` and is not free by then.
+    has a ``wait`` and is not free by then. The writes in the block carry the lock's fence; after
+    :meth:`acquire`, pass it yourself.
     """
 
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
@@ -434,13 +463,12 @@ class NamedLock(NamedLockFacade):
         return await _lost(self._lease)
 
     async def __aenter__(self) -> NamedLock:
-        await _or_undone(
-            self._core.acquire(self._core.request.wait), _named_lock.Acquisition.give_up
-        )
+        acquiring = self._core.acquire(self._core.request.wait)
+        self._begin_block(await _or_undone(acquiring, _named_lock.Acquisition.give_up))
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await _UnderWay(self._core.release(self._core.acquisition, is_failing=kind is not None))
+        await _UnderWay(self._end_block(is_failing=kind is not None))
 
 
 class Locks(Facade[locks.Locks]):

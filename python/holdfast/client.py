@@ -10,8 +10,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
-from holdfast._engine import green, loop, task, waiting
+from holdfast._engine import green, loop, scope, task, waiting
+from holdfast._facade import block_grant
 from holdfast._facade import json_object as _json_object
+from holdfast._facade.blocks import Blocks, uninterrupted
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClaimFacade,
@@ -32,7 +34,7 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background, uwsgi
 from holdfast._standby import standby as _standby
@@ -50,12 +52,13 @@ if TYPE_CHECKING:
     from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
-    from holdfast.state import Created, Written
+    from holdfast.state import Created, JsonItem, Written
     from holdfast.watch import Change, WatchFilter
 
     P = ParamSpec("P")
 
 T = TypeVar("T")
+Block = TypeVar("Block", bound="_Block")
 
 _ASYNC_WORK = "work is asynchronous; use holdfast.aio or holdfast.twisted"
 
@@ -132,7 +135,7 @@ class JsonObject(Facade[_json_object.NamedObject]):
 
     None is a value. A call raises ``TypeError`` if the stored value is not JSON, or if the new one
     cannot be encoded; then no value changes. NaN and the infinities can be read, but not written.
-    The other errors are those of :class:`State`.
+    The other errors, and the bounds of a lifetime, are those of :class:`State`.
     """
 
     def get(self, key: str, default: Any = NO_DEFAULT) -> Any:
@@ -143,38 +146,70 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """
         return decode(key, waiting.run(partial(self._core.get, key)), default)
 
-    def set(self, key: str, value: Any) -> Any:
+    def get_item(self, key: str) -> JsonItem | None:
+        """Returns the value of a key with its revision and remaining time; None if it has none."""
+        return _json_object.item(key, waiting.run(partial(self._core.get_item, key)))
+
+    def set(self, key: str, value: Any, *, expire: float | None = None) -> Any:
         """Overwrites a value, and returns the value that stands, as :meth:`get` would.
 
         That is another value only if a concurrent write has won; None if that was a deletion.
-        """
-        return decode(key, waiting.run(partial(self._core.set, key, encode(key, value))), None)
 
-    def atomic_create(self, key: str, create: Callable[[], Any]) -> Any:
+        ``expire`` is the value's lifetime in seconds, which replaces its old one. With None, the
+        value stays until it is deleted. Setting an equal value only renews the lifetime.
+        """
+        return decode(
+            key, waiting.run(partial(self._core.set, key, encode(key, value), expire)), None
+        )
+
+    def create(self, key: str, value: Any, *, expire: float | None = None) -> bool:
+        """Writes a value only if the key has none; returns whether this call did.
+
+        ``expire`` is the lifetime of the value that this call creates, in seconds.
+        """
+        return waiting.run(partial(self._core.create, key, encode(key, value), expire))
+
+    def atomic_create(
+        self, key: str, create: Callable[[], Any], *, expire: float | None = None
+    ) -> Any:
         """Returns the value of a key. If it has none, first writes the result of ``create()``.
 
         Callers that race may each run their ``create``, but all get the value that came first.
+        ``expire`` is the lifetime of the value that this call creates, in seconds.
         """
-        return self._write(self._core.atomic_create, key, create)
+        return self._write(self._core.atomic_create, key, create, expire)
 
-    def update(self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT) -> Any:
+    def update(
+        self,
+        key: str,
+        change: Callable[[Any], Any],
+        default: Any = NO_DEFAULT,
+        *,
+        expire: float | None = None,
+    ) -> Any:
         """Writes and returns ``change(value)``. A key without a value counts as ``default``.
 
         ``change`` runs again if another write came in between, so it should have no side effects.
+        The value keeps its lifetime. ``expire`` applies only if this call creates the value.
 
         Raises:
             KeyError: the key has no value, and no default is given.
             NotApplied: other writes kept coming in between until the deadline.
         """
-        return self._write(self._core.update, key, decoding(key, change, default))
+        return self._write(self._core.update, key, decoding(key, change, default), expire)
 
+    add = blocking(_json_object.NamedObject.add)
     delete = blocking(_json_object.NamedObject.delete)
 
-    def _write(self, write: _json_object.Write, key: str, make: Callable[..., Any]) -> Any:
+    def _write(
+        self, write: _json_object.Write, key: str, make: Callable[..., Any], expire: float | None
+    ) -> Any:
         def encoded(*old: bytes | None) -> bytes:
             return encode(key, make(*old))
 
-        return decode(key, waiting.with_callbacks(lambda call: write(key, partial(call, encoded))))
+        return decode(
+            key, waiting.with_callbacks(lambda call: write(key, partial(call, encoded), expire))
+        )
 
 
 class State(Facade[state.State]):
@@ -189,6 +224,7 @@ class State(Facade[state.State]):
     add = blocking(state.State.add)
     append = blocking(state.State.append)
     delete = blocking(state.State.delete)
+    commit = blocking(state.State.commit)
     list_objects = blocking(state.State.list_objects)
     list_objects_page = blocking(state.State.list_objects_page)
     list_state = blocking(state.State.list_state)
@@ -208,10 +244,14 @@ class State(Facade[state.State]):
         """See ``holdfast.state.State.with_fence``."""
         return State(self._core.with_fence(fence))
 
-    def atomic_create(self, object_id: int, name: str, create: Callable[[], bytes]) -> Created:
+    def atomic_create(
+        self, object_id: int, name: str, create: Callable[[], bytes], *, expire: float | None = None
+    ) -> Created:
         """See ``holdfast.state.State.atomic_create``; ``create`` runs on this thread."""
         return waiting.with_callbacks(
-            lambda call: self._core.atomic_create(object_id, name, lambda: call(create))
+            lambda call: self._core.atomic_create(
+                object_id, name, lambda: call(create), expire=expire
+            )
         )
 
     def create_exclusive(
@@ -222,18 +262,33 @@ class State(Facade[state.State]):
         *,
         ttl: float = 2.0,
         wait: float = 60.0,
+        expire: float | None = None,
     ) -> Created:
         """See ``holdfast.state.State.create_exclusive``; ``create`` runs on this thread."""
         return waiting.with_callbacks(
             lambda call: self._core.create_exclusive(
-                object_id, name, lambda creator: call(create, creator), ttl=ttl, wait=wait
+                object_id,
+                name,
+                lambda creator: call(create, creator),
+                ttl=ttl,
+                wait=wait,
+                expire=expire,
             )
         )
 
-    def update(self, object_id: int, name: str, change: Callable[[bytes | None], bytes]) -> Written:
+    def update(
+        self,
+        object_id: int,
+        name: str,
+        change: Callable[[bytes | None], bytes],
+        *,
+        expire: float | None = None,
+    ) -> Written:
         """See ``holdfast.state.State.update``; ``change`` runs on this thread."""
         return waiting.with_callbacks(
-            lambda call: self._core.update(object_id, name, lambda old: call(change, old))
+            lambda call: self._core.update(
+                object_id, name, lambda old: call(change, old), expire=expire
+            )
         )
 
     def export(self) -> Iterator[list[transfer.Row]]:
@@ -293,7 +348,29 @@ class Cluster(Facade[cluster.Cluster]):
     members = blocking(cluster.Cluster.members)
 
 
-class LeaseHolder(LeaseFacade):
+class _Block:
+    """The ``with`` block of a lease, a claim or a lock."""
+
+    _blocks: Blocks
+
+    def __init__(self, core: Any) -> None:
+        super().__init__(core)  # type: ignore[call-arg] # a facade follows this class
+        self._enter = self._blocks.entrance(self)
+
+    @uninterrupted
+    def __enter__(self: Block) -> Block:
+        entered: Block = self._enter()
+        return entered
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        try:
+            waiting.finish(self._blocks.leave(is_failing=kind is not None))
+        except BaseException:
+            self._blocks.give_up()  # A signal handler may have raised before the lease was ended.
+            raise
+
+
+class LeaseHolder(_Block, LeaseFacade):
     """A live lease that renews itself; see ``holdfast.lease.LeaseHolder``.
 
     Its ``with`` block can be entered once, and closes the lease at its end. Leaving it raises
@@ -330,8 +407,8 @@ class LeaseHolder(LeaseFacade):
     def owning(self, changesource_id: int) -> Iterator[Fence]:
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
-        If an operator moves the change source, the block goes on and a warning is logged. Use
-        :meth:`hold_claim` to be told.
+        The writes in the block carry its fence. If an operator moves the change source, they are
+        refused, but the block goes on and a warning is logged. Use :meth:`hold_claim` to be told.
 
         Raises:
             LeaseLost: the lease was lost before or during the call, or in the block without the
@@ -341,29 +418,19 @@ class LeaseHolder(LeaseFacade):
         held = waiting.run(partial(self._owning.own, changesource_id), self._owning.forgo)
         is_failing = True
         try:
+            block_grant.enter(held, held)
             yield held.fence
             is_failing = False
         finally:
             waiting.finish(self._owning.disown(held, is_failing=is_failing))
 
-    def __enter__(self) -> LeaseHolder:
-        self._blocks.enter()
-        return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
-        try:
-            waiting.finish(self._blocks.leave(is_failing=kind is not None))
-        except BaseException:
-            give_up(self)  # A signal handler may have raised before the lease was ended.
-            raise
-
-
-class HeldClaim(ClaimFacade):
+class HeldClaim(_Block, ClaimFacade):
     """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
 
-    Its ``with`` block can be entered once, and frees the claim at its end. Leaving it raises
-    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
-    in flight.
+    Its ``with`` block can be entered once, fences the writes in it, and frees the claim at
+    its end. Leaving it raises ``LeaseLost`` if the claim was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     def release(self) -> None:
@@ -374,24 +441,13 @@ class HeldClaim(ClaimFacade):
         """Waits until the claim is lost and returns why, or None after ``seconds``."""
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
-    def __enter__(self) -> HeldClaim:
-        self._blocks.enter()
-        return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
-        try:
-            waiting.finish(self._blocks.leave(is_failing=kind is not None))
-        except BaseException:
-            give_up(self)  # A signal handler may have raised before the lease was ended.
-            raise
-
-
-class HeldLock(LockFacade):
+class HeldLock(_Block, LockFacade):
     """A lock that this program holds; see ``holdfast.locks.HeldLock``.
 
-    Its ``with`` block can be entered once, and frees the lock at its end. Leaving it raises
-    ``LeaseLost`` if the lock was lost, unless the program has seen that or another exception is in
-    flight.
+    Its ``with`` block can be entered once, fences the writes in it, and frees the lock at
+    its end. Leaving it raises ``LeaseLost`` if the lock was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     def release(self) -> None:
@@ -402,24 +458,14 @@ class HeldLock(LockFacade):
         """Waits until the lock is lost and returns why, or None after ``seconds``."""
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
-    def __enter__(self) -> HeldLock:
-        self._blocks.enter()
-        return self
-
-    def __exit__(self, kind: object, *_: object) -> None:
-        try:
-            waiting.finish(self._blocks.leave(is_failing=kind is not None))
-        except BaseException:
-            give_up(self)  # A signal handler may have raised before the lease was ended.
-            raise
-
 
 class NamedLock(NamedLockFacade):
     """A lock of the cluster that is used like ``threading.Lock``; see ``Locks.lock``.
 
     Threads can share it, and any thread may release it. It is not reentrant: a second acquire by
     its holder waits for the release, as any other does. ``with`` raises ``LockTaken`` if the lock
-    has a ``wait`` and is not free by then.
+    has a ``wait`` and is not free by then. The writes in a ``with`` block carry the lock's fence;
+    after :meth:`acquire`, pass it yourself.
     """
 
     def acquire(self, blocking: bool = True, timeout: float | None = -1) -> bool:
@@ -449,7 +495,12 @@ class NamedLock(NamedLockFacade):
             RuntimeError: it is not acquired.
             LeaseLost: it was lost, and the program has not seen that. It can be acquired again.
         """
-        self.__exit__(None)
+        acquisition = self._core.acquisition
+        try:
+            waiting.finish(self._core.release(acquisition))
+        except BaseException:
+            _give_up(acquisition)
+            raise
 
     def locked(self) -> bool:
         """Whether this object is acquired and not released, even if it is lost. Asks no node."""
@@ -460,21 +511,31 @@ class NamedLock(NamedLockFacade):
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
     def __enter__(self) -> NamedLock:
-        waiting.run(
+        acquisition = waiting.run(
             self._core.acquire(self._core.request.wait, blocks_thread=True),
             _named_lock.Acquisition.give_up,
         )
+        try:
+            self._begin_block(acquisition)
+        except BaseException:
+            acquisition.give_up()  # A signal handler has raised, and the block never exits.
+            scope.leave(self._core)
+            raise
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
         acquisition = self._core.acquisition
         try:
-            waiting.finish(self._core.release(acquisition, is_failing=kind is not None))
+            waiting.finish(self._end_block(is_failing=kind is not None))
         except BaseException:
-            # A signal handler may have raised before the acquisition was ended.
-            if acquisition is not None:
-                acquisition.give_up()
+            _give_up(acquisition)
             raise
+
+
+def _give_up(acquisition: _named_lock.Acquisition | None) -> None:
+    """Ends an acquisition whose release a signal handler may have interrupted."""
+    if acquisition is not None:
+        acquisition.give_up()
 
 
 class Locks(Facade[locks.Locks]):
@@ -528,7 +589,8 @@ class Standby(Facade[_standby.Standby]):
 
         The work is asked to stop at a move, at :meth:`stop`, and when a fifth of the ttl is left.
         The change source is released after the work has ended. Work that blocks cannot be
-        cancelled: if it outlasts its turn, only the fence protects.
+        cancelled: if it outlasts its turn, only the fence protects. Every write of the work carries
+        that fence, and so do those of its tasks, for good. Another thread needs ``turn.state``.
 
         After a move or a loss, the master stands by again. Work that ends unasked, or after
         :meth:`stop`, ends this call with its result or error. The result is None if no work ran.
@@ -556,7 +618,8 @@ class Standby(Facade[_standby.Standby]):
         that, releases, pauses for 1 to 30 seconds, and stands by again.
 
         It runs until the handle or this standby is stopped, the client is closed, or the program
-        exits. A forked child does not inherit it. Work that blocks runs on a daemon thread.
+        exits. A forked child does not inherit it. Work that blocks runs on a daemon thread. The
+        work inherits no fence from the blocks or the turn around this call.
 
         Raises:
             RuntimeError: this standby is already running, or uWSGI is loading the application
@@ -648,13 +711,15 @@ class Client(ClientFacade):
     file is reported by the first call. A pickled client has the settings and the path of the
     credential file, and opens its own connections and session.
 
-    Under ``holdfast lock`` or ``holdfast changesource claim``, a client without ``endpoints`` gives
-    each unfenced write of a value or a variable the fence of the innermost grant in its cluster and
-    namespace. It reads ``HOLDFAST_GRANTS`` now, and raises ``BadRequest`` if that is malformed.
+    A write carries the fences of all claims and locks around it in its cluster and namespace: those
+    of ``holdfast lock`` and ``holdfast changesource claim``, of ``with`` blocks, and of a master's
+    turn. ``holdfast.unfenced`` leaves them out. The constructor reads ``HOLDFAST_GRANTS``, and
+    raises ``BadRequest`` if that is malformed.
 
     Args:
         endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in
-            ``HOLDFAST_ENDPOINTS``, else those in the credential file, else ``127.0.0.1:7480``. One
+            ``HOLDFAST_ENDPOINTS``, else those in the credential file, else ``127.0.0.1:7480``. That
+            default raises ``BadRequest`` while ``HOLDFAST_NAME`` selects another local cluster. One
             reachable node is enough.
         credential: the path of the credential file for a secured cluster, which is read for each
             new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.

@@ -20,12 +20,11 @@ import logging
 import math
 from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import arguments, boottime, task
+from holdfast._engine import arguments, boottime, fences, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._records import dataclass
-from holdfast._wire import calls, locks_pb2, state_pb2
-from holdfast.changesources import AnyFence, ChangeSources, Fence, LockFence
+from holdfast._wire import calls, state_pb2
 from holdfast.errors import (
     Compacted,
     CreationLost,
@@ -35,14 +34,13 @@ from holdfast.errors import (
     OtherCluster,
     OutcomeUnknown,
     Reason,
-    SourceRemoved,
-    StaleFence,
     Unavailable,
 )
 from holdfast.watch import CreatorChanged, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
     from holdfast._engine.context import Context
+    from holdfast._engine.fences import Explicit
 
 log = logging.getLogger("holdfast")
 
@@ -50,6 +48,8 @@ _WAIT_MIN = 0.01
 """Shortest wait that the cluster accepts, in seconds."""
 _WAIT_MAX = 3600.0
 """Longest wait that the cluster accepts, in seconds."""
+_NO_REVISION = 2**64 - 1
+"""A revision that no value has."""
 
 
 class Creator:
@@ -130,6 +130,19 @@ class Key:
             return None
         return _told(response)
 
+    async def check_fences(self, explicit: Explicit) -> None:
+        """Sends a write that has all fences of the real one, and whose comparison must fail."""
+        if explicit is None and not self.context.engine.runtime.grants_around():
+            return
+        request = state_pb2.SetStateRequest(
+            namespace=self.context.namespace,
+            object_id=self.object_id,
+            name=self.name,
+            if_revision=_NO_REVISION,
+        )
+        fences.put(request, explicit)
+        await self.context.write(calls.SET_STATE, request)
+
     async def abandon(self, token: int) -> None:
         """Gives up the right or the place in the queue. If that fails, it expires."""
         request = state_pb2.AbandonCreatingRequest(
@@ -154,12 +167,11 @@ class Tenure:
         self.creator = Creator(token, life)
         self._renewals = task.spawn(self._renew(began))
 
-    async def check(self, fence: AnyFence | None) -> None:
+    async def check(self, explicit: Explicit) -> None:
         """Raises the error that the write would get, so that a stale caller runs no callback."""
-        context = self._key.context
         try:
-            await (_check_inherited(context) if fence is None else _check_fence(context, fence))
-        except Unavailable as error:
+            await self._key.check_fences(explicit)
+        except OutcomeUnknown as error:
             raise NotApplied(error.summary, error.attempts, error.header) from error
         if not self.creator.is_live:
             raise CreationLost(Reason.CREATION_LOST, "the right to create ended before it was used")
@@ -307,41 +319,6 @@ class _Caller:
                 and (event.token is None or event.token >= token)
             ):
                 return None
-
-
-async def _check_inherited(context: Context) -> None:
-    runtime = context.engine.runtime
-    grant = runtime.grant_in(runtime.pool.cluster, context.namespace)
-    if grant is None:
-        return
-    source, token = grant.source, grant.token
-    fence: AnyFence = LockFence(grant.name, token) if source is None else Fence(source, token)
-    try:
-        await _check_fence(context, fence)
-    except StaleFence as error:
-        raise grant.explained(error) from None
-
-
-async def _check_fence(context: Context, fence: AnyFence) -> None:
-    token = fence.token
-    if isinstance(fence, LockFence):
-        request = locks_pb2.GetLockRequest(namespace=context.namespace, name=fence.lock)
-        lock = (await context.read(calls.GET_LOCK, request)).lock
-        if all(holder.token != token for holder in lock.holders):
-            message = f"token {token} no longer holds lock {fence.lock}; acquire it again"
-            raise StaleFence(Reason.LOCK_LOST, message, {"lock": fence.lock, "token": str(token)})
-        return
-    number = fence.changesource_id
-    source = await ChangeSources(context).get(number)
-    if source is not None and source.claimant is not None and source.claimant.token == token:
-        return
-    context.engine.runtime.note_stale(number, token)
-    fields = {"changesource_id": str(number), "token": str(token)}
-    if source is None:
-        message = f"change source {number} does not exist"
-        raise SourceRemoved(Reason.UNKNOWN_CHANGE_SOURCE, message, fields)
-    message = f"token {token} no longer holds change source {number}; claim it again"
-    raise StaleFence(Reason.STALE_FENCE, message, fields)
 
 
 def _told(response: state_pb2.AskToCreateResponse | state_pb2.KeepCreatingResponse) -> _Told:

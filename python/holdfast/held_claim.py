@@ -102,7 +102,8 @@ class HeldClaim(Holding[None]):
 
     def _start_freeing(self) -> Future[bool]:
         async def free() -> bool:
-            return await task.wait(self.lease.claims.let_go(self))
+            self.is_freed = await task.wait(self.lease.claims.let_go(self))
+            return self.is_freed
 
         if self._freeing is None:
             # Defer this: the garbage collector may end a block in the middle of other work.

@@ -399,6 +399,7 @@ class LeaseHolder(Holding[int]):
             self.note_released()
             log.warning("%s", self.ending())
             raise self._lost(Applied.NO)
+        self.is_freed |= self.is_given_up
         return closed.freed
 
     async def _close(self, context: Context) -> masters_pb2.CloseLeaseResponse:

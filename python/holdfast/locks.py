@@ -345,9 +345,15 @@ class Locks:
         if own is not None:
             own.is_loss_seen = own.is_released_here = True
         request = locks_pb2.ReleaseLockRequest(
-            namespace=self._context.namespace, name=fence.lock, token=fence.token
+            namespace=self._context.namespace,
+            name=fence.lock,
+            token=fence.token,
+            by_holder=own is not None,
         )
-        return (await self._context.write(calls.RELEASE_LOCK, request)).released
+        released = (await self._context.write(calls.RELEASE_LOCK, request)).released
+        if own is not None and released:
+            own.is_freed = True
+        return released
 
     async def check_reachable(self, request: Request) -> None:
         """Raises ``NotApplied`` unless the cluster answers in time for this request."""

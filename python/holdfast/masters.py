@@ -175,8 +175,9 @@ class Masters:
         Raises:
             LeaseLost: it has already ended.
         """
+        # Only a lease's own holder knows that no work runs under its lock.
         request = masters_pb2.CloseLeaseRequest(
-            namespace=self._context.namespace, lease_id=lease_id
+            namespace=self._context.namespace, lease_id=lease_id, is_lost=True
         )
         return (await self._context.write(calls.CLOSE_LEASE, request)).freed
 

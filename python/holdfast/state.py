@@ -9,12 +9,13 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from holdfast import exclusive, transfer
-from holdfast._engine import arguments, jitter, paging, task
+from holdfast import _values, exclusive, transfer
+from holdfast._engine import arguments, fences, jitter, paging, task
 from holdfast._records import dataclass
 from holdfast._wire import calls, common_pb2, state_pb2
+from holdfast.commit import Committed, FailedExpectation, Step, steps_to_wire
 from holdfast.errors import BadRequest, Header, NotApplied, NotFound, Reason
 from holdfast.follow import Follower
 
@@ -22,12 +23,14 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Sequence
     from typing import Callable
 
+    from holdfast._call import Call, Req, Res
     from holdfast._engine.context import Context
+    from holdfast._engine.fences import Explicit
     from holdfast.changesources import AnyFence
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
-VALUE_BYTES_MAX = 1 << 20
+VALUE_BYTES_MAX = _values.VALUE_BYTES_MAX
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
 """Retries without a pause. The leader reserves the next turn at a value for a caller that lost a
@@ -48,6 +51,11 @@ class Value:
     """The revision that wrote them. ``if_revision`` compares with it."""
     revision: int
     """The revision at which the key was read."""
+
+    @property
+    def remaining(self) -> float | None:
+        """The time until the value expires, in seconds from the read; None without a lifetime."""
+        return vars(self).get("remaining")
 
 
 @dataclass(frozen=True)
@@ -89,6 +97,22 @@ class StateItem:
     mod_revision: int
     """The revision that wrote it."""
 
+    @property
+    def remaining(self) -> float | None:
+        """The time until the value expires, in seconds from the read; None without a lifetime."""
+        return vars(self).get("remaining")
+
+
+@dataclass(frozen=True)
+class JsonItem:
+    """A JSON value, with its revision and its remaining time."""
+
+    value: Any
+    mod_revision: int
+    """The revision that wrote it. ``if_revision`` and ``Step.expect`` compare with it."""
+    remaining: float | None
+    """The time until the value expires, in seconds from the read; None without a lifetime."""
+
 
 @dataclass(frozen=True)
 class Object:
@@ -122,9 +146,16 @@ class State:
 
     When another cluster has replaced this one, calls with old object ids raise ``OtherCluster``:
     look the ids up by name again.
+
+    ``expire`` gives a value a *lifetime*, of 1 second to ten years, after which the cluster deletes
+    it. Until all nodes run a release that has them, lifetimes, commits and conditional deletes are
+    refused as ``UPGRADE_PENDING``, and so is a list with a prefix at an older node.
     """
 
-    def __init__(self, context: Context, fence: AnyFence | None = None) -> None:
+    _keeps_lifetime = False
+    """Whether :meth:`set` leaves the lifetime of an existing value, as an update needs."""
+
+    def __init__(self, context: Context, fence: Explicit = None) -> None:
         self._context = context
         self._fence = fence
 
@@ -133,13 +164,13 @@ class State:
         return State(self._context.here(), self._fence)
 
     def with_fence(self, fence: AnyFence) -> State:
-        """Returns a view whose writes of values are applied only while a claim or a lock is held.
+        """Returns a view whose writes are applied only while a claim or a lock is held.
 
-        After that they raise ``StaleFence``. The view raises ``BadRequest`` for an import, which
-        cannot be fenced, and for a call that names a different fence.
+        After that they raise ``StaleFence``. The fence counts beside those of this view, that of a
+        call, and the inherited ones. A write has up to 64.
         """
         arguments.check("fence", fence, "AnyFence")
-        return State(self._context, fence)
+        return State(self._context, fences.joined(self._fence, fence))
 
     def follow(
         self, object_id: int, after: str | None = None, *, empty_batches: bool = False
@@ -204,7 +235,9 @@ class State:
             )
             fields = {"object_id": str(object_id)}
             raise NotFound(Reason.UNKNOWN_OBJECT, message, fields, Header.of(got.header))
-        return Value(got.value, got.mod_revision, got.header.revision) if got.found else None
+        if not got.found:
+            return None
+        return _values.with_remaining(Value(got.value, got.mod_revision, got.header.revision), got)
 
     async def get_many(self, object_id: int, names: Sequence[str]) -> list[StateItem]:
         """Returns several values of one object at one revision.
@@ -229,6 +262,7 @@ class State:
         value: bytes,
         *,
         if_revision: int | None = None,
+        expire: float | None = None,
         fence: AnyFence | None = None,
     ) -> Written:
         """Overwrites a value, unless a concurrent write of another session was applied first.
@@ -241,73 +275,106 @@ class State:
             value: at most 1 MiB.
             if_revision: write only if the key has this ``mod_revision``; 0 means that the key must
                 not exist.
+            expire: the value's lifetime in seconds, which replaces its old one. With None, the
+                value stays until it is deleted. Setting an equal value only renews the lifetime.
             fence: write only while this claim, or this lock, is held.
 
         Raises:
             NotFound: the object does not exist.
-            BadRequest: the value or the name is too long.
+            BadRequest: the value or the name is too long, or ``expire`` is out of bounds.
             StaleFence: the claim has ended.
         """
-        _check_size(value)
+        _values.check_size(value)
         request = state_pb2.SetStateRequest(
             namespace=self._context.namespace,
             object_id=object_id,
             name=name,
             value=value,
             if_revision=if_revision,
-            fence=self._wire_fence(fence),
+            expire_ms=_values.expire_ms(expire),
+            keep_lifetime=self._keeps_lifetime,
         )
-        done = await self._context.write(calls.SET_STATE, request)
+        done = await self._write(calls.SET_STATE, request, fence)
         has_other = not done.written and done.found
         other = done.value if has_other else None
         return Written(done.written, other, done.mod_revision, done.header.revision)
 
     async def create(
-        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None = None
+        self,
+        object_id: int,
+        name: str,
+        value: bytes,
+        *,
+        expire: float | None = None,
+        fence: AnyFence | None = None,
     ) -> Created:
         """Writes a value only if the key has none, and returns the current value.
 
+        ``expire`` is the lifetime of the value that this call creates, in seconds.
+
         Raises:
             NotFound: the object does not exist.
-            BadRequest: the value or the name is too long.
+            BadRequest: the value or the name is too long, or ``expire`` is out of bounds.
             StaleFence: the claim in the fence has ended.
         """
-        return await self.create_under(object_id, name, value, fence=fence, token=None)
+        return await self.create_under(
+            object_id, name, value, expire=expire, fence=fence, token=None
+        )
 
     async def create_under(
-        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None, token: int | None
+        self,
+        object_id: int,
+        name: str,
+        value: bytes,
+        *,
+        expire: float | None,
+        fence: AnyFence | None,
+        token: int | None,
     ) -> Created:
         """As :meth:`create`. With a token, writes only while that token has the right to create.
 
         Raises:
             CreationLost: the token has lost the right, and no value exists.
         """
-        _check_size(value)
-        request = state_pb2.CreateStateRequest(
-            namespace=self._context.namespace,
-            object_id=object_id,
-            name=name,
-            value=value,
-            fence=self._wire_fence(fence),
-            token=token,
-        )
-        done = await self._context.write(calls.CREATE_STATE, request)
+        _values.check_size(value)
+        lost_to = None
+        while True:
+            request = state_pb2.CreateStateRequest(
+                namespace=self._context.namespace,
+                object_id=object_id,
+                name=name,
+                value=value,
+                token=token,
+                expire_ms=_values.expire_ms(expire),
+            )
+            done = await self._write(calls.CREATE_STATE, request, fence)
+            # A large winner that expires before the node reads it is reported as empty. Only a
+            # second loss to the same revision shows that the value is really empty.
+            if done.created or done.value or done.mod_revision == lost_to:
+                break
+            lost_to = done.mod_revision
         stands = value if done.created else done.value
         return Created(done.created, stands, done.mod_revision, done.header.revision)
 
     async def atomic_create(
-        self, object_id: int, name: str, create: Callable[[], Awaitable[bytes]]
+        self,
+        object_id: int,
+        name: str,
+        create: Callable[[], Awaitable[bytes]],
+        *,
+        expire: float | None = None,
     ) -> Created:
         """Returns the value of a key, or writes the one that ``create`` returns.
 
         ``create`` does not run if the key has a value. If several callers run their ``create`` at
-        the same time, all get the value that was written first. Raises the errors of
-        :meth:`create`, and those of ``create``.
+        the same time, all get the value that was written first. ``expire`` and the errors are as
+        for :meth:`create`; it also raises those of ``create``.
         """
+        _values.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
         found = await self.get(object_id, name)
         if found is not None:
             return Created(False, found.value, found.mod_revision, found.revision)
-        return await self.create(object_id, name, await create())
+        return await self.create(object_id, name, await create(), expire=expire)
 
     async def create_exclusive(
         self,
@@ -317,6 +384,7 @@ class State:
         *,
         ttl: float = 2.0,
         wait: float = 60.0,
+        expire: float | None = None,
     ) -> Created:
         """As :meth:`atomic_create`, but only one caller in the cluster runs ``create`` at a time.
 
@@ -332,6 +400,7 @@ class State:
             ttl: how long the right lasts without a renewal, in seconds: 0.5 to 60.
             wait: how long to wait for the value or the right, in seconds: at most an hour, or
                 ``math.inf``. The run time of ``create`` is not included. 0 asks once.
+            expire: the lifetime of the value that this call creates, in seconds.
 
         Raises:
             NotApplied: another caller was still creating the value after ``wait``, or no node was
@@ -344,6 +413,7 @@ class State:
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)
         seconds = arguments.seconds("wait", wait)
+        _values.expire_ms(expire)  # A bad lifetime is refused before `create` runs.
         tenure = await context.until_end(lambda: exclusive.wait_for_right(key, ttl, seconds))
         if isinstance(tenure, exclusive.Found):
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
@@ -351,7 +421,7 @@ class State:
             await tenure.check(self._fence)
             made = await create(tenure.creator)
             created = await State(context, self._fence).create_under(
-                object_id, name, made, fence=None, token=tenure.creator.token
+                object_id, name, made, expire=expire, fence=None, token=tenure.creator.token
             )
         except BaseException:
             await tenure.give_up()
@@ -360,7 +430,12 @@ class State:
         return created
 
     async def update(
-        self, object_id: int, name: str, change: Callable[[bytes | None], Awaitable[bytes]]
+        self,
+        object_id: int,
+        name: str,
+        change: Callable[[bytes | None], Awaitable[bytes]],
+        *,
+        expire: float | None = None,
     ) -> Written:
         """Replaces a value with the result of ``change``.
 
@@ -369,9 +444,12 @@ class State:
         should have no side effects. Nothing is written if it returns the value unchanged. Raises
         the errors of :meth:`set`.
 
+        The value keeps its lifetime. ``expire`` applies only if this call creates the value.
+
         Raises:
             NotApplied: other writes kept coming in between until the deadline.
         """
+        _values.expire_ms(expire)  # A bad lifetime is refused before `change` runs.
         deadline, context = self._context.deadline(), self._context.here()
         found = await State(context).get(object_id, name)
         value, mod_revision = (None, 0) if found is None else (found.value, found.mod_revision)
@@ -381,7 +459,8 @@ class State:
             if deadline.has_passed():
                 raise NotApplied(f"other writes kept changing {name!r}")
             state = State(context.at_most(deadline.remaining()), self._fence)
-            written = await state.set(object_id, name, new, if_revision=mod_revision)
+            state._keeps_lifetime = True
+            written = await state.set(object_id, name, new, if_revision=mod_revision, expire=expire)
             if written.written:
                 return written
             value, mod_revision = written.value, written.mod_revision
@@ -390,12 +469,20 @@ class State:
             nth += 1
 
     async def add(
-        self, object_id: int, name: str, number: int = 1, *, fence: AnyFence | None = None
+        self,
+        object_id: int,
+        name: str,
+        number: int = 1,
+        *,
+        expire: float | None = None,
+        fence: AnyFence | None = None,
     ) -> int:
         """Adds to a whole number, and returns the sum; a key without a value counts as 0.
 
         The cluster does the addition, so every call counts and no call waits for another. Use it
         for counters that many callers share. The number is stored as JSON text.
+
+        The value keeps its lifetime. ``expire`` applies only if this call creates the value.
 
         Raises:
             Refused: as ``NOT_A_NUMBER`` if the value is not a 64-bit integer, and as
@@ -408,26 +495,43 @@ class State:
             raise BadRequest(
                 Reason.OUT_OF_BOUNDS, f"number is {number}; it must have 64 bits at most"
             )
-        return (await self._edit(object_id, name, fence, add=number)).sum
+        return (await self._edit(object_id, name, expire, fence, add=number)).sum
 
     async def append(
-        self, object_id: int, name: str, value: bytes, *, fence: AnyFence | None = None
+        self,
+        object_id: int,
+        name: str,
+        value: bytes,
+        *,
+        expire: float | None = None,
+        fence: AnyFence | None = None,
     ) -> int:
         """Appends to a value, and returns its new length in bytes.
 
         A key without a value counts as empty. No call loses to another. Each call costs as much as
         writing the whole value, so spread data that keeps growing over many keys.
 
+        The value keeps its lifetime. ``expire`` applies only if this call creates the value.
+
         Raises:
             BadRequest: the value would be longer than 1 MiB.
             NotFound: the object does not exist.
             StaleFence: the claim in the fence has ended.
         """
-        _check_size(value)
-        return (await self._edit(object_id, name, fence, append=value)).length
+        _values.check_size(value)
+        return (await self._edit(object_id, name, expire, fence, append=value)).length
 
-    async def delete(self, object_id: int, name: str, *, fence: AnyFence | None = None) -> bool:
-        """Deletes a value; returns whether it existed.
+    async def delete(
+        self,
+        object_id: int,
+        name: str,
+        *,
+        if_revision: int | None = None,
+        fence: AnyFence | None = None,
+    ) -> bool:
+        """Deletes a value; returns whether this call deleted one.
+
+        With ``if_revision``, it deletes only a value that has this ``mod_revision``.
 
         Raises:
             StaleFence: the claim in the fence has ended.
@@ -436,9 +540,38 @@ class State:
             namespace=self._context.namespace,
             object_id=object_id,
             name=name,
-            fence=self._wire_fence(fence),
+            if_revision=if_revision,
         )
-        return (await self._context.write(calls.DELETE_STATE, request)).deleted
+        return (await self._write(calls.DELETE_STATE, request, fence)).deleted
+
+    async def commit(self, steps: Sequence[Step], *, fence: AnyFence | None = None) -> Committed:
+        """Compares, writes and deletes values of several objects at one revision, or does nothing.
+
+        All expectations are compared with the state before the commit. If one fails, the result
+        says so. A key may be expected once, and written or deleted once.
+
+        Args:
+            steps: up to 256 :class:`~holdfast.commit.Step`, with 8 MiB of names, keys and values.
+            fence: write only while this claim, or this lock, is held.
+
+        Raises:
+            BadRequest: a name is empty or too long, or a key is expected twice or written twice.
+            LimitReached: the commit is too large.
+            OtherCluster: an expected revision is of a cluster that was replaced. Read again.
+            StaleFence: the claim or the lock has ended.
+        """
+        request = state_pb2.CommitStateRequest(
+            namespace=self._context.namespace,
+            steps=steps_to_wire(steps),
+        )
+        view = self
+        if revisions := [step.expect_revision for step in request.steps if step.expect_revision]:
+            # A commit has no id that would tie it to the cluster of these revisions.
+            self._context.engine.runtime.pool.check_revisions(revisions)
+            view = self.for_kept_ids()
+        done = await view._write(calls.COMMIT_STATE, request, fence)
+        failed = [FailedExpectation(one.nth, one.mod_revision) for one in done.failed]
+        return Committed(done.committed, done.header.revision, failed)
 
     async def list_objects(self) -> list[Object]:
         """Lists all objects of the namespace by id.
@@ -460,32 +593,35 @@ class State:
         got = await self._read_objects(after, limit)
         return Page(_objects(got.objects), got.more, got.header.revision)
 
-    async def list_state(self, object_id: int) -> list[StateItem]:
+    async def list_state(self, object_id: int, *, prefix: str = "") -> list[StateItem]:
         """Lists all key/value pairs of an object by name, in pages as in ``list_objects``.
+
+        With a ``prefix``, it lists only the keys that begin with it.
 
         Raises:
             NotFound: the object does not exist.
         """
         items: list[StateItem] = []
         async for page in paging.pages(
-            await self._read_state(object_id, ""),
+            await self._read_state(object_id, prefix, ""),
             lambda page: page.items,
-            lambda last: self._read_state(object_id, last.name),
+            lambda last: self._read_state(object_id, prefix, last.name),
         ):
             items += _items(page.items)
         return items
 
     async def list_state_page(
-        self, object_id: int, after: str = "", limit: int = 0
+        self, object_id: int, after: str = "", limit: int = 0, *, prefix: str = ""
     ) -> Page[StateItem]:
         """Returns up to ``limit`` key/value pairs of an object with names after ``after``.
 
-        A limit of 0 means 1,000, the maximum. A page also ends after 1 MiB of values.
+        A limit of 0 means 1,000, the maximum. A page also ends after 1 MiB of values. ``prefix``
+        is as for :meth:`list_state`.
 
         Raises:
             NotFound: the object does not exist.
         """
-        got = await self._read_state(object_id, after, limit)
+        got = await self._read_state(object_id, prefix, after, limit)
         return Page(_items(got.items), got.more, got.header.revision)
 
     async def export(self) -> Export:
@@ -505,9 +641,8 @@ class State:
             NotFound: a value comes before its object.
             BadRequest: a limit is exceeded.
         """
-        if self._fence is not None:
-            raise BadRequest(Reason.BAD_REQUEST, "an import cannot be fenced")
-        return await transfer.import_rows(self._context, rows)
+        request = transfer.import_request(self._context.namespace, rows)
+        return (await self._write(calls.IMPORT, request, None)).written
 
     async def _read_objects(self, after: int, limit: int = 0) -> state_pb2.ListObjectsResponse:
         request = state_pb2.ListObjectsRequest(
@@ -516,23 +651,28 @@ class State:
         return await self._context.read(calls.LIST_OBJECTS, request)
 
     async def _read_state(
-        self, object_id: int, after: str, limit: int = 0
+        self, object_id: int, prefix: str, after: str, limit: int = 0
     ) -> state_pb2.ListStateResponse:
         request = state_pb2.ListStateRequest(
-            namespace=self._context.namespace, object_id=object_id, after_name=after, limit=limit
+            namespace=self._context.namespace,
+            object_id=object_id,
+            after_name=after,
+            limit=limit,
+            prefix=prefix,
         )
         return await self._context.read(calls.LIST_STATE, request)
 
-    def _wire_fence(self, given: AnyFence | None) -> common_pb2.Fence | None:
-        fence = self._fence if given is None else given
-        if self._fence not in (None, fence):
-            raise BadRequest(Reason.BAD_REQUEST, "a write has one fence, and this view has another")
-        return None if fence is None else fence.to_wire()
+    def _write(self, call: Call[Req, Res], request: Req, fence: AnyFence | None) -> Awaitable[Res]:
+        explicit = self._fence if fence is None else fences.joined(self._fence, fence)
+        if explicit is not None:
+            fences.put(request, explicit)
+        return self._context.write(call, request)
 
     async def _edit(
         self,
         object_id: int,
         name: str,
+        expire: float | None,
         fence: AnyFence | None,
         *,
         add: int | None = None,
@@ -544,9 +684,9 @@ class State:
             name=name,
             add=add,
             append=append,
-            fence=self._wire_fence(fence),
+            expire_ms=_values.expire_ms(expire),
         )
-        return await self._context.write(calls.EDIT_STATE, request)
+        return await self._write(calls.EDIT_STATE, request, fence)
 
     def _object_request(
         self, name: str, class_name: str, *, only_existing: bool
@@ -564,12 +704,8 @@ def _objects(rows: Sequence[state_pb2.ObjectItem]) -> list[Object]:
 
 
 def _items(rows: Sequence[state_pb2.StateItem]) -> list[StateItem]:
-    return [StateItem(row.name, row.value, row.mod_revision) for row in rows]
-
-
-def _check_size(value: bytes) -> None:
-    # A far too long value would not even reach the node's check.
-    if len(value) > VALUE_BYTES_MAX:
-        message = f"value is {len(value):,} bytes; the limit is {VALUE_BYTES_MAX:,}"
-        fields = {"actual": str(len(value)), "allowed": str(VALUE_BYTES_MAX)}
-        raise BadRequest(Reason.VALUE_TOO_LARGE, message, fields)
+    items = []
+    for row in rows:
+        item = StateItem(row.name, row.value, row.mod_revision)
+        items.append(_values.with_remaining(item, row) if row.remaining_ms else item)
+    return items

@@ -6,9 +6,11 @@ which is at another revision. An import keeps the ids of the rows, and can be re
 
 from __future__ import annotations
 
+import dataclasses
 from functools import partial
 from typing import TYPE_CHECKING, Union
 
+from holdfast._engine import arguments
 from holdfast._engine.task import wait
 from holdfast._records import dataclass
 from holdfast._wire import calls, state_pb2
@@ -60,6 +62,15 @@ class ValueRow:
     value: bytes
 
 
+# The package's own decorator cannot extend a dataclass.
+@dataclasses.dataclass(frozen=True)
+class ExpiringValueRow(ValueRow):
+    """A value with a lifetime."""
+
+    remaining: float
+    """The time that it had left, in seconds. An import counts that time anew."""
+
+
 Row = Union[MasterRow, ChangeSourceRow, ObjectRow, ValueRow]
 
 
@@ -99,10 +110,9 @@ async def export(context: Context) -> Export:
     return Export(context, await context.until_end(opening))
 
 
-async def import_rows(context: Context, rows: Sequence[Row]) -> int:
-    """Imports rows; returns the number of new ones."""
-    request = state_pb2.ImportRequest(namespace=context.namespace, rows=map(_to_wire, rows))
-    return (await context.write(calls.IMPORT, request)).written
+def import_request(namespace: str, rows: Sequence[Row]) -> state_pb2.ImportRequest:
+    """The request that imports rows."""
+    return state_pb2.ImportRequest(namespace=namespace, rows=map(_to_wire, rows))
 
 
 def _to_wire(row: Row) -> state_pb2.Row:
@@ -118,6 +128,8 @@ def _to_wire(row: Row) -> state_pb2.Row:
         item = state_pb2.ObjectItem(object_id=row.id, name=row.name, class_name=row.class_name)
         return state_pb2.Row(object=item)
     value = state_pb2.StateRow(object_id=row.object_id, name=row.name, value=row.value)
+    if isinstance(row, ExpiringValueRow):
+        value.remaining_ms = arguments.milliseconds("remaining", row.remaining)
     return state_pb2.Row(state=value)
 
 
@@ -126,6 +138,9 @@ def _from_wire(row: state_pb2.Row) -> Row | None:
     kind = row.WhichOneof("row")
     if kind == "state":
         value = row.state
+        if value.HasField("remaining_ms"):
+            remaining = value.remaining_ms / 1000
+            return ExpiringValueRow(value.object_id, value.name, value.value, remaining)
         return ValueRow(value.object_id, value.name, value.value)
     if kind == "object":
         item = row.object

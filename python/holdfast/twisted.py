@@ -5,6 +5,9 @@ module installs no reactor. Cancelling a Deferred cancels its call.
 
 In a coroutine, ``async with`` and ``async for`` work as in ``holdfast.aio``. ``export`` and
 ``owning`` return no Deferred, and need those statements.
+
+The fence of a block or a turn reaches its coroutines, and the callbacks of this module's Deferreds.
+It does not reach a plain callback of any other Deferred, or of ``callLater``.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from holdfast import (
     state,
     watch,
 )
-from holdfast._engine import task
+from holdfast._engine import scope, task
 from holdfast._engine.task import wait
 from holdfast._facade import json_object as _json_object
 from holdfast._facade.awaiting import (
@@ -55,7 +58,7 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._facade.json_object import NO_DEFAULT, decode, decoding, encode
+from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background
 from holdfast._standby import standby as _standby
@@ -73,7 +76,7 @@ if TYPE_CHECKING:
     from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
-    from holdfast.state import Created, Written
+    from holdfast.state import Created, JsonItem, Written
     from holdfast.watch import Change, WatchFilter
 
     P = ParamSpec("P")
@@ -128,8 +131,21 @@ def deferred_of(future: Future[T], undo: Callable[[T], object] | None = None) ->
         else:
             deferred.callback(future.result())
 
-    future.add_done_callback(lambda _: _on_reactor(fire))
+    # Only the grants: the callbacks may go on with code that is outside `unfenced`.
+    grants = scope.current().grants
+    firing = partial(scope.Scope(grants).run, fire) if grants else fire
+    future.add_done_callback(lambda _: _on_reactor(firing))
     return deferred
+
+
+async def _left(leave: Callable[..., Future[None]], kind: object) -> None:
+    """Ends a block. It always waits, so that the callbacks that follow run without its grant."""
+    try:
+        leaving = leave(is_failing=kind is not None)
+    except Exception:
+        await deferred_of(task.done(None))
+        raise
+    await deferred_of(leaving)
 
 
 def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> Deferred[T]:
@@ -173,6 +189,7 @@ def _holding(
 
 def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, Any, bytes]]:
     """Wraps a user's function so that the engine can call it on the reactor's thread."""
+    around = scope.current()
 
     async def call(*arguments: object) -> bytes:
         made: Future[bytes] = Future()
@@ -184,7 +201,7 @@ def _from_engine(function: Callable[..., Made]) -> Callable[..., Coroutine[Any, 
                 lambda failure: task.fail(made, failure.value),
             )
 
-        _on_reactor(run)
+        _on_reactor(partial(around.run, run))
         return await wait(made)
 
     return call
@@ -252,29 +269,49 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """See ``holdfast.client.JsonObject.get``."""
         return _decoded(key, lambda: self._core.get(key), default)
 
-    def set(self, key: str, value: Any) -> Deferred[Any]:
-        """See ``holdfast.client.JsonObject.set``."""
-        return _decoded(key, lambda: self._core.set(key, encode(key, value)), None)
+    def get_item(self, key: str) -> Deferred[JsonItem | None]:
+        """See ``holdfast.client.JsonObject.get_item``."""
+        return _begun(lambda: self._core.get_item(key)).addCallback(partial(_json_object.item, key))
 
-    def atomic_create(self, key: str, create: Callable[[], Any]) -> Deferred[Any]:
+    def set(self, key: str, value: Any, *, expire: float | None = None) -> Deferred[Any]:
+        """See ``holdfast.client.JsonObject.set``."""
+        return _decoded(key, lambda: self._core.set(key, encode(key, value), expire), None)
+
+    def create(self, key: str, value: Any, *, expire: float | None = None) -> Deferred[bool]:
+        """See ``holdfast.client.JsonObject.create``."""
+        return _begun(lambda: self._core.create(key, encode(key, value), expire))
+
+    def atomic_create(
+        self, key: str, create: Callable[[], Any], *, expire: float | None = None
+    ) -> Deferred[Any]:
         """See ``holdfast.client.JsonObject.atomic_create``."""
-        return _decoded(key, lambda: self._core.atomic_create(key, _encoding(key, create)))
+        return _decoded(key, lambda: self._core.atomic_create(key, _encoding(key, create), expire))
 
     def update(
-        self, key: str, change: Callable[[Any], Any], default: Any = NO_DEFAULT
+        self,
+        key: str,
+        change: Callable[[Any], Any],
+        default: Any = NO_DEFAULT,
+        *,
+        expire: float | None = None,
     ) -> Deferred[Any]:
         """See ``holdfast.client.JsonObject.update``."""
         return _decoded(
-            key, lambda: self._core.update(key, _encoding(key, decoding(key, change, default)))
+            key,
+            lambda: self._core.update(key, _encoding(key, decoding(key, change, default)), expire),
         )
 
+    add = deferred(_json_object.NamedObject.add)
     delete = deferred(_json_object.NamedObject.delete)
 
 
-def _decoded(key: str, make: task.Make[bytes | None], default: Any = NO_DEFAULT) -> Deferred[Any]:
+def _begun(make: task.Make[T]) -> Deferred[T]:
     """Calls ``make`` at once, on this thread. If it cannot encode a value, the Deferred fails."""
-    stored = maybeDeferred(lambda: deferred_of(task.start(make())))
-    return stored.addCallback(lambda found: decode(key, found, default))
+    return maybeDeferred(lambda: deferred_of(task.start(make())))
+
+
+def _decoded(key: str, make: task.Make[bytes | None], default: Any = NO_DEFAULT) -> Deferred[Any]:
+    return _begun(make).addCallback(lambda found: decode(key, found, default))
 
 
 def _encoding(key: str, make: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, bytes]]:
@@ -293,6 +330,7 @@ class State(_OnReactor, AsyncState):
     add = deferred(state.State.add)
     append = deferred(state.State.append)
     delete = deferred(state.State.delete)
+    commit = deferred(state.State.commit)
     list_objects = deferred(state.State.list_objects)
     list_objects_page = deferred(state.State.list_objects_page)
     list_state = deferred(state.State.list_state)
@@ -309,10 +347,10 @@ class State(_OnReactor, AsyncState):
         return State(self._core.with_fence(fence))
 
     def atomic_create(
-        self, object_id: int, name: str, create: Callable[[], Made]
+        self, object_id: int, name: str, create: Callable[[], Made], *, expire: float | None = None
     ) -> Deferred[Created]:
         """See ``holdfast.state.State.atomic_create``; ``create`` may return a Deferred."""
-        creating = self._core.atomic_create(object_id, name, _from_engine(create))
+        creating = self._core.atomic_create(object_id, name, _from_engine(create), expire=expire)
         return deferred_of(task.start(creating))
 
     def create_exclusive(
@@ -323,18 +361,26 @@ class State(_OnReactor, AsyncState):
         *,
         ttl: float = 2.0,
         wait: float = 60.0,
+        expire: float | None = None,
     ) -> Deferred[Created]:
         """See ``holdfast.state.State.create_exclusive``; ``create`` may return a Deferred."""
         creating = self._core.create_exclusive(
-            object_id, name, _from_engine(create), ttl=ttl, wait=wait
+            object_id, name, _from_engine(create), ttl=ttl, wait=wait, expire=expire
         )
         return deferred_of(task.start(creating))
 
     def update(
-        self, object_id: int, name: str, change: Callable[[bytes | None], Made]
+        self,
+        object_id: int,
+        name: str,
+        change: Callable[[bytes | None], Made],
+        *,
+        expire: float | None = None,
     ) -> Deferred[Written]:
         """See ``holdfast.state.State.update``; ``change`` may return a Deferred."""
-        return deferred_of(task.start(self._core.update(object_id, name, _from_engine(change))))
+        return deferred_of(
+            task.start(self._core.update(object_id, name, _from_engine(change), expire=expire))
+        )
 
 
 class ChangeSources(Facade[changesources.ChangeSources]):
@@ -416,9 +462,9 @@ class LeaseHolder(_OnReactor, AsyncLease):
 class HeldClaim(ClaimFacade):
     """A change source that this program owns; see ``holdfast.held_claim.HeldClaim``.
 
-    Its ``async with`` block can be entered once, and frees the claim at its end. Leaving it raises
-    ``LeaseLost`` if the claim was lost, unless the program has seen that or another exception is
-    in flight.
+    Its ``async with`` block can be entered once, fences the writes in it, and frees the claim at
+    its end. Leaving it raises ``LeaseLost`` if the claim was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     release = deferred(held_claim.HeldClaim.release)
@@ -432,15 +478,15 @@ class HeldClaim(ClaimFacade):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await deferred_of(self._blocks.leave(is_failing=kind is not None))
+        await _left(self._blocks.leave, kind)
 
 
 class HeldLock(LockFacade):
     """A lock that this program holds; see ``holdfast.locks.HeldLock``.
 
-    Its ``async with`` block can be entered once, and frees the lock at its end. Leaving it raises
-    ``LeaseLost`` if the lock was lost, unless the program has seen that or another exception is in
-    flight.
+    Its ``async with`` block can be entered once, fences the writes in it, and frees the lock at
+    its end. Leaving it raises ``LeaseLost`` if the lock was lost, unless the program has seen that
+    or another exception is in flight.
     """
 
     release = deferred(locks.HeldLock.release)
@@ -454,13 +500,15 @@ class HeldLock(LockFacade):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await deferred_of(self._blocks.leave(is_failing=kind is not None))
+        await _left(self._blocks.leave, kind)
 
 
 class NamedLock(NamedLockFacade):
     """A lock of the cluster that is used like ``DeferredLock``; see ``Locks.lock``.
 
     It is not reentrant: a second acquire by its holder waits for the release, as any other does.
+    The writes in ``async with`` or :meth:`run` carry the lock's fence; after :meth:`acquire`, pass
+    it yourself.
     """
 
     def acquire(self) -> Deferred[NamedLock]:
@@ -505,10 +553,12 @@ class NamedLock(NamedLockFacade):
         return deferred_of(task.start(self._lease.wait_lost()))
 
     async def __aenter__(self) -> NamedLock:
-        return await self.acquire()
+        acquiring = self._core.acquire(self._core.request.wait)
+        self._begin_block(await _or_undone(acquiring, _named_lock.Acquisition.give_up))
+        return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await deferred_of(self._core.release(self._core.acquisition, is_failing=kind is not None))
+        await _left(self._end_block, kind)
 
 
 class Locks(Facade[locks.Locks]):

@@ -5,8 +5,9 @@ The modules, from the caller to the wire:
 - ``engine``: reads, writes and streams. ``runtime`` holds its per-process state.
 - ``paging``: reads a list one page ahead.
 - ``pending``, ``session``: numbered writes.
+- ``fences``: what a write carries. ``grants`` and ``scope`` have the claims and locks around it.
 - ``attempts``: tries one call on any node until its deadline. ``hedge`` times parallel attempts.
-  ``plans`` encodes and sends one.
+  ``plans`` encodes and sends one, to the method that ``strict`` chooses.
 - ``answer``, ``details``: interpret a node's status.
 - ``pool``, ``endpoint``: choose the node and track its cluster. ``cluster_id`` checks that all
   endpoints belong to one cluster. ``told`` records the ids that it has returned.

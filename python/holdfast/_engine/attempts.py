@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from holdfast._engine import answer, clock, discovery, jitter, rpc, task
+from holdfast._engine import answer, clock, discovery, jitter, rpc, strict, task
 from holdfast._engine.answer import Answer, Fate, Reach
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
@@ -122,6 +122,8 @@ class _Flight(Generic[R]):
     """The connection, and then the result of ``Plan.send``."""
     link: Link | None = None
     """The connection that it was handed to; None if it was not sent."""
+    fallback: Plan[R] | None = None
+    """What it sends instead, once the node has refused the call as too new."""
     was_resent = False
     response: R | None = None
     answer: Answer | None = None
@@ -287,7 +289,8 @@ class _Attempts(Generic[R]):
         self._progress.sent += 1
         cluster = self._pool.cluster if self._plan.cluster is None else self._plan.cluster
         try:
-            sending = self._plan.send(link, cluster, seconds, is_resent=flight.was_resent)
+            plan = flight.fallback or self._plan
+            sending = plan.send(link, cluster, seconds, is_resent=flight.was_resent)
             self._hedge.note_queued(flight.endpoint, link.connection.outgoing)
         except Exception as error:
             self._fail(flight, error)
@@ -324,13 +327,28 @@ class _Attempts(Generic[R]):
             flight.answer = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
         elif isinstance(error, rpc.Status) and flight.link is not None:
             flight.link.note_failure(error)
-            flight.answer, flight.bug = answer.read(error), error.bug
+            said = answer.read(error)
+            if said.fate == Fate.REFUSED and said.reason in strict.TOO_OLD and not flight.fallback:
+                if self._fall_back(flight, flight.link):
+                    return
+                said = strict.explained(said, self._plan.path)
+            flight.answer, flight.bug = said, error.bug
         elif isinstance(error, DecodeError):
             log.error("a copy of %s failed", self._plan.name, exc_info=error)
             flight.answer = Answer(Fate.UNKNOWN, repr(error))
         else:
             flight.bug = error
         self._landed.put(flight)
+
+    def _fall_back(self, flight: _Flight[R], link: Link) -> bool:
+        """Sends the plan's fallback as the same attempt. Returns whether there is one."""
+        flight.fallback = self._plan.fallback()
+        if flight.fallback is not None:
+            # The refused request has changed nothing, and counts as never sent.
+            flight.link = None
+            self._progress.sent -= 1
+            self._send(flight, link)
+        return flight.fallback is not None
 
 
 class _Progress(Generic[R]):

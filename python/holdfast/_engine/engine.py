@@ -56,7 +56,6 @@ class Engine:
         credential: the path of a credential file; None for plain text. Its endpoints are used if
             there are no others.
         connected_as: an engine whose connections and grants it shares.
-        inherits_grants: whether writes inherit the fences in the environment; see ``grants``.
 
     Raises:
         TypeError, ValueError: a time is not a number, or no call could succeed within ``deadline``.
@@ -74,7 +73,6 @@ class Engine:
         session_idle: float,
         credential: str | None = None,
         connected_as: Engine | None = None,
-        inherits_grants: bool = False,
     ) -> None:
         self.endpoints = tuple(endpoints)
         self.credential = credential
@@ -83,8 +81,9 @@ class Engine:
             raise ValueError(f"deadline is {deadline}; a call needs more than 0 seconds")
         self.session_idle = arguments.seconds("session_idle", session_idle)
         self._connected_as = connected_as
-        self._inherits_grants = inherits_grants
-        self._grants = grants.from_environment() if inherits_grants else ()
+        self._grants: Sequence[grants.Grant] = (
+            grants.from_environment() if connected_as is None else connected_as._grants
+        )
         # The engines of leases (None), and of turns by their idle time. `setdefault` needs no lock.
         self._for_leases: dict[float | None, Engine] = {}
         # Keyed by process id, so that a fork needs no lock. A child keeps its parent's runtime but
@@ -96,8 +95,7 @@ class Engine:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
-        # The pickles of releases up to 0.11.0 lack this field.
-        self._grants = grants.from_environment() if state.get("_inherits_grants") else ()
+        self._grants = grants.from_environment()
 
     def read(
         self,

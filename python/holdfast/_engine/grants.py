@@ -1,11 +1,14 @@
-"""The *grants* under which a program runs: those of ``holdfast lock`` and ``changesource claim``.
+"""The *grants* under which code runs: claims and locks whose fences its writes inherit.
 
-The commands list them in ``HOLDFAST_GRANTS``, outermost first. A write of a value or a variable
-that has no fence *inherits* that of the innermost grant in its cluster and namespace.
+``holdfast lock`` and ``changesource claim`` list theirs in ``HOLDFAST_GRANTS``, outermost first.
+Those of ``with`` blocks and turns are in ``scope``. ``fences`` puts both on a write.
+
+A lock of the environment is *detached* while this process is outside the session of its command, as
+a daemon is. It is dropped once its holder has released it, but never if it was lost.
 
 Invariants:
-- A lock counts only in the session of its command, so that a daemon can outlive it. That is decided
-  at each write, because a daemon may make its client before it leaves the session.
+- Whether a lock is detached is asked each time, because a daemon may make its client before it
+  leaves the session.
 - A malformed list is an error. Ignoring it would leave writes unfenced.
 """
 
@@ -14,54 +17,107 @@ from __future__ import annotations
 import json
 import os
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from holdfast._records import dataclass
-from holdfast._wire import calls, common_pb2
+from holdfast._wire.common_pb2 import Fence
 from holdfast.errors import BadRequest, Reason
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from holdfast._call import Req
-    from holdfast.errors import StaleFence
+    from holdfast._engine.context import Context
+    from holdfast.errors import Refused
 
 VARIABLE = "HOLDFAST_GRANTS"
-WRITES = frozenset(
-    {calls.SET_STATE, calls.CREATE_STATE, calls.EDIT_STATE, calls.DELETE_STATE, calls.COMMIT}
-)
-"""The calls that inherit a fence."""
 
 
-@dataclass(frozen=True)
 class Grant:
-    """A claim or a lock that an enclosing command holds."""
+    """A claim or a lock. Unless a subclass says otherwise, it is never dropped.
 
-    cluster: str
-    namespace: str
-    name: str
-    token: int
-    source: int | None = None
-    """The id of a claim's change source; None for a lock."""
-    session: int | None = None
-    """The session of a lock's command; None for a claim."""
+    Args:
+        cluster: the cluster that has granted it.
+        namespace: its namespace.
+        fence: what a write carries.
+        origin: its name in messages.
+    """
 
-    def fenced(self, request: Req) -> Req:
-        """A copy of the request with this fence. The caller may send the original again."""
-        copy: Any = type(request)()
-        copy.CopyFrom(request)
-        lock = self.name if self.source is None else None
-        copy.fence.CopyFrom(
-            common_pb2.Fence(changesource_id=self.source, token=self.token, lock=lock)
-        )
-        fenced: Req = copy
-        return fenced
+    block: object = None
+    """The object whose ``with`` block has it."""
 
-    def explained(self, refusal: StaleFence) -> StaleFence:
-        """The refusal of this fence, with its origin."""
-        origin = "lock" if self.source is None else "the claim of"
-        message = f"{refusal.message}; the fence was inherited from {origin} {self.name}"
-        return type(refusal)(refusal.reason, message, refusal.fields, refusal.header)
+    def __init__(self, cluster: str, namespace: str, fence: Fence, origin: str) -> None:
+        self.cluster = cluster
+        self.namespace = namespace or "default"
+        self.fence = fence
+        self.origin = origin
+        self._is_dropped = False
+
+    @property
+    def endpoints(self) -> Sequence[str]:
+        """The addresses at which its holder has reached the cluster."""
+        raise NotImplementedError
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether it is a lock of the environment, and this process has left its session."""
+        return False
+
+    @property
+    def is_dropped(self) -> bool:
+        """Whether writes no longer inherit it. That is final."""
+        return self._is_dropped
+
+    async def drop_if_released(self, refusal: Refused) -> None:
+        """Drops it if this refusal of its fence shows only that the code has outlived it."""
+        self._is_dropped |= is_released(refusal) and self.is_detached
+
+
+class Inherited(Grant):
+    """A grant of the environment."""
+
+    def __init__(self, entry: dict[str, object]) -> None:
+        cluster, namespace, name = (_text(entry, key) for key in ("cluster", "namespace", "name"))
+        kind, token = entry.get("kind"), _number(entry, "fence", 64)
+        self._session: object = None
+        if kind == "claim":
+            fence = Fence(changesource_id=_number(entry, "source", 63), token=token)
+            super().__init__(cluster, namespace, fence, f"the claim of {name}")
+        elif kind == "lock":
+            self._session = entry.get("session")
+            if type(self._session) is not int:
+                raise ValueError("a lock has no number in 'session'")
+            super().__init__(cluster, namespace, Fence(lock=name, token=token), f"lock {name}")
+        else:
+            raise ValueError(f"a grant has the kind {kind!r}")
+        endpoints = entry.get("endpoints", [])
+        if not isinstance(endpoints, list) or not all(isinstance(one, str) for one in endpoints):
+            raise ValueError("a grant has no list of texts in 'endpoints'")
+        self._endpoints: list[str] = endpoints
+
+    @property
+    def endpoints(self) -> Sequence[str]:
+        return self._endpoints
+
+    @property
+    def is_detached(self) -> bool:
+        # In doubt the write is fenced, because a needless refusal loses nothing.
+        return sys.platform != "win32" and self._session not in (None, os.getsid(0))
+
+
+class Held(Grant):
+    """A grant that this program has got, through a context that is bound to its cluster."""
+
+    def __init__(self, context: Context, fence: Fence, origin: str) -> None:
+        super().__init__(context.cluster or "", context.namespace, fence, origin)
+        self._engine = context.engine
+
+    @property
+    def endpoints(self) -> Sequence[str]:
+        return [one.address for one in self._engine.runtime.pool.in_order()]
+
+
+def is_released(refusal: Refused) -> bool:
+    """Whether the cluster says that the holder of a refused lock has released it."""
+    return refusal.fields.get("lost") == "false"
 
 
 def from_environment() -> tuple[Grant, ...]:
@@ -74,34 +130,12 @@ def from_environment() -> tuple[Grant, ...]:
         entries = json.loads(os.environ.get(VARIABLE) or "[]")
         if not isinstance(entries, list) or not all(isinstance(one, dict) for one in entries):
             raise ValueError("it is not a list of objects")
-        return tuple(map(_parsed, entries))
+        return tuple(map(Inherited, entries))
     except (ValueError, RecursionError) as error:
         advice = "only `holdfast lock` and `holdfast changesource claim` should set it"
         raise BadRequest(
             Reason.BAD_REQUEST, f"{VARIABLE} is malformed: {error}; {advice}"
         ) from None
-
-
-def innermost(grants: Sequence[Grant], cluster: str, namespace: str) -> Grant | None:
-    """The grant whose fence a write inherits at this moment."""
-    session = None if sys.platform == "win32" else os.getsid(0)
-    place = (cluster, namespace or "default")
-    for grant in reversed(grants):
-        if (grant.cluster, grant.namespace) == place and grant.session in (None, session):
-            return grant
-    return None
-
-
-def _parsed(entry: dict[str, object]) -> Grant:
-    cluster, namespace, name = (_text(entry, key) for key in ("cluster", "namespace", "name"))
-    kind, token, session = entry.get("kind"), _number(entry, "fence", 64), entry.get("session")
-    if kind == "claim":
-        return Grant(cluster, namespace, name, token, source=_number(entry, "source", 63))
-    if kind != "lock":
-        raise ValueError(f"a grant has the kind {kind!r}")
-    if type(session) is not int:
-        raise ValueError("a lock has no number in 'session'")
-    return Grant(cluster, namespace, name, token, session=session)
 
 
 def _text(entry: dict[str, object], key: str) -> str:

@@ -5,31 +5,28 @@ Invariants:
   The cluster keeps the outcome for that long.
 - All attempts of a resend are marked as resent, so the write is applied once, whatever happened to
   earlier attempts.
+- A write gets another number only after a refusal that holds for all its attempts: that of a fence
+  which is then dropped.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import TYPE_CHECKING, Generic
 
 from holdfast._call import Req, Res
-from holdfast._engine import answer, task
+from holdfast._engine import answer, attempts, fences, task
 from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
-from holdfast.errors import (
-    Applied,
-    HoldfastError,
-    OutcomeUnknown,
-    Reason,
-    SessionExpired,
-    StaleFence,
-)
+from holdfast._engine.plans import Write
+from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, Reason, Refused, SessionExpired
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from holdfast._call import Call
-    from holdfast._engine.grants import Grant
+    from holdfast._engine.fences import Fenced
     from holdfast._engine.runtime import Runtime
     from holdfast._engine.session import Seq
 
@@ -39,22 +36,15 @@ class Pending(Generic[Req, Res]):
 
     Its request must not be changed while it is undecided. It is abandoned when it is
     garbage-collected. It belongs to the process that began it, because a session never crosses a
-    fork. With a grant, it carries that grant's fence.
+    fork.
     """
 
     def __init__(
-        self,
-        runtime: Runtime,
-        call: Call[Req, Res],
-        request: Req,
-        seq: Seq,
-        deadline: float,
-        grant: Grant | None = None,
+        self, runtime: Runtime, call: Call[Req, Res], fenced: Fenced[Req], seq: Seq, deadline: float
     ) -> None:
         self._runtime = runtime
         self._call = call
-        self._request = request if grant is None else grant.fenced(request)
-        self._grant = grant
+        self._fenced = fenced
         self._seq = seq
         self._deadline = deadline
         self._may_have_left = False
@@ -119,28 +109,51 @@ class Pending(Generic[Req, Res]):
             raise ValueError("a decided write is not sent again")
         if os.getpid() != self._runtime.pid:
             raise ValueError("a write is sent again only by the process that began it")
-        nth = Run.FURTHER if self._may_have_left else nth
-        # Set before sending, in case this is cancelled.
-        self._may_have_left = True
-        session = self._seq.session
-        deadline = deadline.at_most(session.call_seconds_max)
-        try:
-            response = await self._runtime.write_attempts(
-                self._call, self._request, self._seq, nth, deadline
-            )
-        except HoldfastError as error:
-            if error.applied == Applied.NO:
+        while True:
+            run = Run.FURTHER if self._may_have_left else nth
+            # Set before sending, in case this is cancelled.
+            self._may_have_left = True
+            runtime, session = self._runtime, self._seq.session
+            until = deadline.at_most(session.call_seconds_max)
+            plan = Write(self._call, self._fenced, self._seq, is_resent=run == Run.FURTHER)
+            try:
+                response = runtime.learn(await attempts.run(runtime.pool, plan, until, run))
+            except HoldfastError as error:
+                if error.applied != Applied.NO:
+                    if answer.tells_of_lost_session(error) or self.is_cluster_gone:
+                        self._seq.give_up()
+                    raise
                 self._seq.decide(was_carried_out=False)
                 if error.is_session_gone:
                     session.mark_gone()
                     raise _expired(session.id, error) from error
-                if self._grant is not None and isinstance(error, StaleFence):
-                    raise self._grant.explained(error) from None
-            elif answer.tells_of_lost_session(error) or self.is_cluster_gone:
-                self._seq.give_up()
-            raise
-        self._seq.decide(was_carried_out=True)
-        return response
+                if not isinstance(error, Refused) or not await self._drop_fence(error, deadline):
+                    raise
+            else:
+                self._seq.decide(was_carried_out=True)
+                return response
+            self._seq = await runtime.number(self._call, deadline, session.cluster)
+            self._fenced, self._may_have_left = self._fenced.without_dropped(), False
+            self._seq.session.give_up_with(self, self._seq)
+
+    async def _drop_fence(self, refusal: Refused, deadline: Deadline) -> bool:
+        """Drops the fence that was refused. Returns False if the refusal has another cause.
+
+        Raises:
+            StaleFence: the fence cannot be dropped.
+        """
+        refused = self._fenced.refused(refusal)
+        if refused is None:
+            return False
+        fence, grant = refused
+        if fence.changesource_id:
+            self._runtime.note_stale(fence.changesource_id, fence.token)
+        if grant is not None:
+            with contextlib.suppress(TimeoutError):
+                await task.within(deadline.remaining(), task.start(grant.drop_if_released(refusal)))
+        if grant is None or not grant.is_dropped:
+            raise fences.explained(refusal, grant) from None
+        return True
 
 
 def _expired(session_id: int, error: HoldfastError) -> SessionExpired:

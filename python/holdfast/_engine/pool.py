@@ -270,6 +270,11 @@ class Pool:
             return cluster
         return self.cluster or None
 
+    def check_revisions(self, revisions: Sequence[int]) -> None:
+        """Raises ``OtherCluster`` for a revision of a replaced cluster, if ``told`` can tell."""
+        if self.told is not None and not all(map(self.told.reaches, revisions)):
+            raise other_cluster(self._left[-1], self.cluster)
+
     def _probe(self, urgent: str | None = None) -> None:
         if self._discovery is not None:
             named = {address for address in (*self._members, self._leader) if address}

@@ -9,13 +9,14 @@ import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Res
-from holdfast._engine import attempts, clock, grants, loop, rpc, stray, task
+from holdfast._engine import attempts, clock, fences, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Run
 from holdfast._engine.ending import Ends
 from holdfast._engine.endpoint import ConnectError
+from holdfast._engine.fences import Fenced
 from holdfast._engine.pending import Pending
-from holdfast._engine.plans import Plan, Unary, Write, header_of
+from holdfast._engine.plans import Plan, Unary, header_of
 from holdfast._engine.pool import Pool
 from holdfast._engine.session import Sessions, before_sending
 from holdfast._engine.stray import STRAY_OR_BLANK
@@ -26,11 +27,8 @@ from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import (
     Attempt,
     OtherCluster,
-    Reason,
     Refused,
     SessionExpired,
-    SourceRemoved,
-    StaleFence,
     Unavailable,
     other_cluster,
 )
@@ -44,6 +42,7 @@ if TYPE_CHECKING:
     from holdfast._call import Call, ExchangeCall, Req, StreamCall
     from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Link
+    from holdfast._engine.grants import Grant
     from holdfast._engine.session import Seq
     from holdfast._wire.common_pb2 import ResponseHeader
 
@@ -67,7 +66,7 @@ class Runtime:
         connected_as: Runtime | None,
         parent: Runtime | None = None,
         credential: str | None = None,
-        inherited: Sequence[grants.Grant] = (),
+        inherited: Sequence[Grant] = (),
     ) -> None:
         self.pid = os.getpid()
         # Keeps the owner of the connections alive.
@@ -91,11 +90,12 @@ class Runtime:
         )
         """Called with the change source and the token of a refused fence, before the writer is."""
         self._token_changes = self.pool.token_changes
-        self._grants: Sequence[grants.Grant] = connected_as._grants if connected_as else inherited
+        self._grants = inherited
 
-    def grant_in(self, cluster: str, namespace: str) -> grants.Grant | None:
-        """The grant whose fence a write without one inherits at this moment."""
-        return grants.innermost(self._grants, cluster, namespace)
+    def grants_around(self) -> Sequence[Grant]:
+        """The grants that the running coroutine is under, in any cluster and namespace."""
+        scope = task.running_scope
+        return (*self._grants, *scope.grants) if scope.has_environment else scope.grants
 
     def is_other_cluster(self, cluster: str | None) -> bool:
         """Whether a call bound to this cluster can never be carried out."""
@@ -158,6 +158,18 @@ class Runtime:
             await self.check_namespace(_namespace_of(call.path, request), deadline)
         except Unavailable as error:
             raise before_sending(error) from None
+        seq = await self.number(call, deadline, cluster)
+        inherited: Sequence[Grant] = ()
+        if around := self.grants_around():
+            try:
+                inherited = fences.inherited(request, around, seq.session.cluster, self.pool)
+            except Refused:
+                seq.decide(was_carried_out=False)
+                raise
+        return Pending(self, call, Fenced(request, inherited), seq, deadline.remaining())
+
+    async def number(self, call: Call[Req, Res], deadline: Deadline, cluster: str | None) -> Seq:
+        """Allots the number of a write."""
         self._check(cluster)
         if self._token_changes != self.pool.token_changes:
             # A session belongs to the credential that opened it.
@@ -169,33 +181,7 @@ class Runtime:
             self._check(cluster)
             until = deadline.at_most(session.call_seconds_max)
             seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
-        grant = None
-        # Only the session tells the cluster of a client's first write.
-        if self._grants and call in grants.WRITES and not request.HasField("fence"):
-            grant = self.grant_in(session.cluster, request.namespace)  # type: ignore[attr-defined]
-        return Pending(self, call, request, seq, deadline.remaining(), grant)
-
-    async def write_attempts(
-        self, call: Call[Req, Res], request: Req, seq: Seq, nth: Run, deadline: Deadline
-    ) -> Res:
-        """Sends attempts of a write under its number."""
-        plan = Write(call, request, seq, is_resent=nth == Run.FURTHER)
-        try:
-            return self.learn(await attempts.run(self.pool, plan, deadline, nth))
-        except StaleFence as error:
-            if source := error.fields.get("changesource_id"):
-                self.note_stale(int(source), int(error.fields["token"]))
-            raise
-        except Refused as error:
-            fence = getattr(request, "fence", None)
-            if fence is None or not fence.changesource_id:
-                raise
-            if error.reason == Reason.UNKNOWN_CHANGE_SOURCE:
-                self.note_stale(fence.changesource_id, fence.token)
-                raise SourceRemoved(
-                    error.reason, error.message, error.fields, error.header
-                ) from None
-            raise
+        return seq
 
     def note_stale(self, source: int, token: int) -> None:
         """Tells the handles of a claim that its fence was refused."""

@@ -8,8 +8,8 @@ program must look them up again by name.
 Two cases go undetected:
 - An old id that the new cluster has also returned for something else. It is treated as the new id.
 - An old revision, token or version next to valid ids. The cluster's comparison fails unless the
-  values happen to be equal. Only a watch's start revision is checked here: it must be within the
-  range of revisions seen.
+  values happen to be equal. Only a watch's start revision and the revisions that a commit of values
+  expects are checked here: they must be within the range of revisions seen.
 
 An id that the new cluster gave to another client or process is refused until this client has looked
 it up.

@@ -10,6 +10,7 @@ import contextlib
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._engine import task
+from holdfast._facade import block_grant
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClientFacade,
@@ -105,8 +106,8 @@ class AsyncLease(Awaiting, LeaseFacade):
     async def owning(self, changesource_id: int) -> AsyncIterator[Fence]:
         """Waits in the queue for a change source, and releases it at the end of the ``with`` block.
 
-        If an operator moves the change source, the block goes on and a warning is logged. Use
-        :meth:`hold_claim` to be told.
+        The writes in the block carry its fence. If an operator moves the change source, they are
+        refused, but the block goes on and a warning is logged. Use :meth:`hold_claim` to be told.
 
         Raises:
             LeaseLost: the lease was lost before or during the call, or in the block without the
@@ -116,6 +117,7 @@ class AsyncLease(Awaiting, LeaseFacade):
         held = await self._or_undone(self._owning.own(changesource_id), self._owning.forgo)
         is_failing = True
         try:
+            block_grant.enter(held, held)
             yield held.fence
             is_failing = False
         finally:

@@ -5,34 +5,45 @@ Invariants:
   that it uses.
 - A block whose lease was lost raises at its end, unless the program has seen the loss or another
   exception is in flight. A lease that the program ended itself is not lost.
+- The block of a lock or a claim fences the writes in it; see ``block_grant``.
 - Cancelling the end of a block stops only the wait for the cluster's answer.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import threading
-from typing import TYPE_CHECKING, Any
+import weakref
+from itertools import chain
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, cast
 
-from holdfast._engine import task
+from holdfast._engine import scope, task
 from holdfast._engine.task import wait
+from holdfast._facade import block_grant
 from holdfast.errors import ClaimEnded, HoldfastError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from concurrent.futures import Future
 
     from holdfast._lease.holding import Holding
     from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder
+    from holdfast.locks import HeldLock
 
 log = logging.getLogger("holdfast")
+
+Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 class Blocks:
     """The blocks of one lease or claim. Thread-safe."""
 
-    def __init__(self, lease: Holding[Any]) -> None:
+    def __init__(self, lease: Holding[Any], held: HeldLock | HeldClaim | None = None) -> None:
         self._lease = lease
+        self._held = held
         # One entry at most: `setdefault` lets only one of several threads in.
         self._entered: dict[None, object] = {}
 
@@ -43,8 +54,24 @@ class Blocks:
             LeaseLost: the lease has ended.
             RuntimeError: another block has begun, and would end the lease while this one runs.
         """
+        next(self._waiting(None))
+
+    def entrance(self, result: object) -> Callable[[], Any]:
+        """Returns :meth:`enter` as a built-in function with this result; see ``uninterrupted``."""
+        make = functools.partial(self._waiting, weakref.ref(result))
+        # Each call takes a generator. The first one is ready, and the others are for mistakes.
+        return map(next, chain([make()], iter(make, None))).__next__
+
+    def _waiting(self, result: Callable[[], object] | None) -> Iterator[object]:
+        steps = self._steps(result)
+        next(steps)
+        return steps
+
+    def _steps(self, result: Callable[[], object] | None) -> Iterator[object]:
+        """Waits inside its ``try``. The next step begins the block, and yields the result."""
         own = object()
         try:
+            yield None
             self._lease.check()
             if self._entered.setdefault(None, own) is not own:
                 raise RuntimeError(
@@ -52,11 +79,17 @@ class Blocks:
                     "end; to take turns, use client.locks.lock()"
                 )
             self._lease.user = threading.get_ident()
+            if self._held is not None:
+                block_grant.enter(self, self._held)
+            entered = None if result is None else result()
+        except GeneratorExit:
+            raise  # The program uses no block.
         except BaseException:
             # A signal handler may have raised. The block then never exits, so free the lease here.
             if self._entered.setdefault(None, own) is own:
-                self._lease.give_up()
+                self.give_up()
             raise
+        yield entered
 
     def leave(self, *, is_failing: bool) -> Future[None]:
         """Ends the lease. The future is done when the cluster has answered.
@@ -66,10 +99,15 @@ class Blocks:
         Raises:
             LeaseLost: the lease was lost, and the program has not seen that.
         """
-        was_live = self._lease.give_up()
+        was_live = self.give_up()
         if not was_live and not is_failing:
             self._lease.check_unseen()
         return task.hand_over(lambda: self._left(was_live=was_live, is_failing=is_failing))
+
+    def give_up(self) -> bool:
+        """Ends the block and the lease, without waiting. Returns whether that was still live."""
+        scope.leave(self)
+        return self._lease.give_up()
 
     async def _left(self, *, was_live: bool, is_failing: bool) -> None:
         try:
@@ -79,6 +117,18 @@ class Blocks:
             # A lease has logged it, and the release of a claim goes on.
             if not is_failing:
                 raise
+
+
+def uninterrupted(method: Method) -> Method:
+    """Replaces an ``__enter__`` that only calls ``self._enter``, a :meth:`Blocks.entrance`.
+
+    A signal handler can raise as any Python function starts, before its first ``try``, and a lock
+    that is already held would stay so. The replacement runs no Python code until it has resumed a
+    generator inside its ``try``.
+    """
+    # The wrapper caches nothing. It is there because it is built in, and binds as a method.
+    built_in = functools.lru_cache(maxsize=0)(methodcaller("_enter"))
+    return cast("Method", functools.update_wrapper(built_in, method))
 
 
 class OwningBlocks:
@@ -113,6 +163,7 @@ class OwningBlocks:
 
     def disown(self, held: HeldClaim, *, is_failing: bool) -> Future[None]:
         """Ends a block; raises as :meth:`Blocks.leave`, but through the future."""
+        scope.leave(held)
 
         async def shielded() -> None:
             await wait(task.follow(task.start(self._disown(held, is_failing=is_failing))))

@@ -15,11 +15,12 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
 from holdfast import follow, held_claim, lease, locks, watch
-from holdfast._engine import arguments, loop, task
+from holdfast._engine import arguments, loop, scope, task
 from holdfast._engine.context import Context
 from holdfast._engine.credential import path_of
 from holdfast._engine.engine import Engine
 from holdfast._engine.environment import chosen_namespace, endpoints_of
+from holdfast._facade import block_grant
 from holdfast._facade.backlog import Backlog
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
@@ -200,7 +201,7 @@ class ClaimFacade(_Leased[held_claim.HeldClaim]):
 
     def __init__(self, core: held_claim.HeldClaim) -> None:
         super().__init__(core)
-        self._blocks = Blocks(core)
+        self._blocks = Blocks(core, core)
 
     @property
     def _lease(self) -> held_claim.HeldClaim:
@@ -217,7 +218,7 @@ class LockFacade(_Leased[locks.HeldLock]):
 
     def __init__(self, core: locks.HeldLock) -> None:
         super().__init__(core)
-        self._blocks = Blocks(core.lease)
+        self._blocks = Blocks(core.lease, core)
 
     @property
     def _lease(self) -> lease.LeaseHolder:
@@ -296,6 +297,13 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
                 callback(loss)
 
         holder.on_lost(call)
+
+    def _begin_block(self, acquisition: _named_lock.Acquisition) -> None:
+        block_grant.enter(self._core, acquisition.held)
+
+    def _end_block(self, *, is_failing: bool) -> Future[None]:
+        scope.leave(self._core)
+        return self._core.release(self._core.acquisition, is_failing=is_failing)
 
 
 class TurnFacade(Facade[_turn.Turn]):
@@ -388,13 +396,7 @@ class ClientFacade:
         path = path_of(credential)
         self.namespace = chosen_namespace(namespace, path)
         initial = endpoints_of(endpoints, DEFAULT_ENDPOINT if path is None else "")
-        self.engine = Engine(
-            initial,
-            deadline=deadline,
-            session_idle=session_idle,
-            credential=path,
-            inherits_grants=endpoints is None,
-        )
+        self.engine = Engine(initial, deadline=deadline, session_idle=session_idle, credential=path)
         self.context = Context(self.engine, self.namespace)
 
     def in_namespace(self: Self, namespace: str) -> Self:

@@ -1,7 +1,7 @@
 """An object by name, with JSON values: the part that all flavours share.
 
-The functions run on the caller's thread, so a value may be changed once a call has begun, and a
-large one delays no renewal. :class:`NamedObject` runs on the loop's thread, and sees only bytes.
+:class:`NamedObject` runs on the loop's thread, and sees only bytes. The flavours encode and decode
+values on the caller's thread.
 
 Invariants:
 - An id is used only in the cluster that issued it, and is looked up again once its object is gone.
@@ -10,19 +10,22 @@ Invariants:
 
 from __future__ import annotations
 
-import json
-from typing import TYPE_CHECKING, Any, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, cast
 
+from holdfast import _values
 from holdfast._engine import arguments
+from holdfast._json_text import decode
 from holdfast.errors import Reason, Refused
+from holdfast.state import JsonItem
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine
 
-    from holdfast.state import State
+    from holdfast.state import State, Value
 
-    Write = Callable[[str, Callable[..., Awaitable[bytes]]], Coroutine[Any, Any, "bytes | None"]]
-    """An operation that writes what a function of the caller makes."""
+    Make = Callable[..., Awaitable[bytes]]
+    Write = Callable[[str, Make, "float | None"], Coroutine[Any, Any, "bytes | None"]]
+    """An operation that writes what a function of the caller makes, with a lifetime."""
 
 T = TypeVar("T")
 
@@ -32,43 +35,15 @@ _ROUNDS_MAX = 4
 """Most attempts of a call. Each further one means that the object was removed yet again."""
 
 
-class _NoDefault:
-    def __repr__(self) -> str:
-        return "NO_DEFAULT"
-
-
-NO_DEFAULT = _NoDefault()
-"""Marks a default that was not given; None is a value."""
-
-
-def encode(key: str, value: object) -> bytes:
-    """The bytes that Buildbot writes. Refuses NaN and the infinities, which are not JSON."""
-    try:
-        return json.dumps(value, allow_nan=False).encode("ascii")
-    except (TypeError, ValueError, RecursionError) as error:
-        raise TypeError(f"the value for {key!r} cannot be written as JSON: {error}") from error
-
-
-def decode(key: str, stored: bytes | None, default: object = NO_DEFAULT) -> Any:
-    """The value of stored bytes. Without bytes, returns the default or raises ``KeyError``."""
-    if stored is None:
-        if default is NO_DEFAULT:
-            raise KeyError(key)
-        return default
-    try:
-        return json.loads(stored.decode("utf-8"))
-    except (ValueError, RecursionError) as error:
-        raise TypeError(f"the value of {key!r} is not JSON: {error}") from error
-
-
-def decoding(key: str, change: Callable[[Any], T], default: object) -> Callable[[bytes | None], T]:
-    """Lets ``change`` take stored bytes. Each of its runs gets a new copy of the default."""
-    initial = None if default is NO_DEFAULT else encode(key, default)
-    return lambda stored: change(decode(key, initial if stored is None else stored))
+def item(key: str, found: Value | None) -> JsonItem | None:
+    """Decodes the result of :meth:`NamedObject.get_item`."""
+    if found is None:
+        return None
+    return JsonItem(decode(key, found.value), found.mod_revision, found.remaining)
 
 
 class NamedObject:
-    """The values of an object. All calls except :meth:`delete` return the bytes that stand."""
+    """The values of an object. A call that returns bytes returns those that stand."""
 
     def __init__(self, view: State, name: str, class_name: str) -> None:
         arguments.check("name", name, "str")
@@ -79,29 +54,41 @@ class NamedObject:
         self._known: tuple[State, int] | None = None
 
     async def get(self, key: str) -> bytes | None:
-        found = await self._call(key, lambda view, id_: view.get(id_, key), creates=False)
+        found = await self.get_item(key)
         return None if found is None else found.value
 
-    async def set(self, key: str, value: bytes) -> bytes | None:
+    async def get_item(self, key: str) -> Value | None:
+        return await self._call(key, lambda view, id_: view.get(id_, key), creates=False)
+
+    async def set(self, key: str, value: bytes, expire: float | None) -> bytes | None:
         async def set_(view: State, id_: int) -> bytes | None:
-            done = await view.set(id_, key, value)
+            done = await view.set(id_, key, value, expire=expire)
             return value if done.written else done.value
 
-        return await self._call(key, set_, creates=True)
+        return await self._write(key, set_, expire)
 
-    async def atomic_create(self, key: str, create: Callable[[], Awaitable[bytes]]) -> bytes | None:
+    async def create(self, key: str, value: bytes, expire: float | None) -> bool:
+        done = await self._write(
+            key, lambda view, id_: view.create(id_, key, value, expire=expire), expire
+        )
+        return done.created
+
+    async def atomic_create(
+        self, key: str, create: Callable[[], Awaitable[bytes]], expire: float | None
+    ) -> bytes | None:
+        _values.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
         found = await self.get(key)
         if found is not None:
             return found
         value = await create()
 
         async def create_(view: State, id_: int) -> bytes:
-            return (await view.create(id_, key, value)).value
+            return (await view.create(id_, key, value, expire=expire)).value
 
-        return await self._call(key, create_, creates=True)
+        return await self._write(key, create_, expire)
 
     async def update(
-        self, key: str, change: Callable[[bytes | None], Awaitable[bytes]]
+        self, key: str, change: Callable[[bytes | None], Awaitable[bytes]], expire: float | None
     ) -> bytes | None:
         last: bytes | None = None
 
@@ -110,19 +97,47 @@ class NamedObject:
             last = await change(old)
             return last
 
-        await self._call(key, lambda view, id_: view.update(id_, key, remembered), creates=True)
+        await self._write(
+            key, lambda view, id_: view.update(id_, key, remembered, expire=expire), expire
+        )
         return last
 
-    async def delete(self, key: str) -> bool:
-        """Deletes a value; returns whether it existed."""
+    async def add(self, key: str, number: int = 1, *, expire: float | None = None) -> int:
+        """Adds to a whole number, and returns the sum; a key without a value counts as 0.
+
+        The cluster does the addition, so every call counts. The value keeps its lifetime.
+        ``expire`` applies only if this call creates the value.
+
+        Raises:
+            Refused: as ``NOT_A_NUMBER`` if the value is not a 64-bit integer, and as
+                ``NUMBER_TOO_LARGE`` if the sum would overflow.
+        """
+        arguments.check("number", number, "int")
+        return await self._write(
+            key, lambda view, id_: view.add(id_, key, number, expire=expire), expire
+        )
+
+    async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+        """Deletes a value; returns whether this call deleted one.
+
+        With ``if_revision``, it deletes only a value that has this ``mod_revision``.
+        """
+        arguments.check("if_revision", if_revision, "int | None")
 
         async def delete_(view: State, id_: int) -> bool:
-            if await view.delete(id_, key):
+            if await view.delete(id_, key, if_revision=if_revision):
                 return True
             await view.get(id_, key)  # Only a read tells whether the object is gone.
             return False
 
         return bool(await self._call(key, delete_, creates=False))
+
+    async def _write(
+        self, key: str, operation: Callable[[State, int], Awaitable[T]], expire: float | None
+    ) -> T:
+        """The result of a write that creates its object, unless its lifetime is bad."""
+        _values.expire_ms(expire)
+        return cast("T", await self._call(key, operation, creates=True))
 
     async def _call(
         self, key: str, operation: Callable[[State, int], Awaitable[T]], *, creates: bool

@@ -29,6 +29,8 @@ class Holding(abc.ABC, Generic[T]):
         """Whether the program was told that it is lost, or has asked to be told."""
         self.is_given_up = False
         """Whether the program has ended it, before it was lost."""
+        self.is_freed = False
+        """Whether the cluster has confirmed that the program released it, and had not lost it."""
         self.is_ended_by_exit = False
         """Lets ``__del__``, which runs after the exit has freed it, close it without an error."""
         self.user: int | None = None

@@ -54,7 +54,7 @@ class LockLease(LeaseHolder):
             return await super()._close(context)
         if self.purpose is not None and began is not None:
             request = locks_pb2.ReleaseLockRequest(
-                namespace=context.namespace, name=fence.lock, token=fence.token
+                namespace=context.namespace, name=fence.lock, token=fence.token, by_holder=True
             )
             # If somebody else has released the lock or ended the lease, closing says which.
             if (await context.write(calls.RELEASE_LOCK, request)).released:

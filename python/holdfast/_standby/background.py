@@ -21,7 +21,7 @@ import os
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
-from holdfast._engine import boottime, task
+from holdfast._engine import boottime, scope, task
 from holdfast._standby import uwsgi
 from holdfast._standby.standby import Run
 from holdfast.errors import HoldfastError
@@ -191,6 +191,9 @@ class Background(Run[Any]):
     def cancel(self, cancellation: BaseException) -> None:
         self._note_interruption(_CANCELLED)
         super().cancel(cancellation)
+
+    def _around_work(self) -> scope.Scope:
+        return scope.OUTSIDE  # The run outlives the block or the turn that has started it.
 
     async def end_after_stop(self) -> None:
         """Waits for a stop, limits the time of the work, and releases."""

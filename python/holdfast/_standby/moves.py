@@ -31,7 +31,7 @@ async def announce(lease: LeaseHolder, source: int) -> None:
 
 
 class MoveListener:
-    """Calls ``moved`` with the time on CLOCK_BOOTTIME at which a move takes the claim by force."""
+    """Calls ``moved`` with the time on CLOCK_BOOTTIME by which a move wants the claim back."""
 
     def __init__(self, claim: HeldClaim, moved: Callable[[float], None]) -> None:
         self._claim = claim

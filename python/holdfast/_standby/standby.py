@@ -20,7 +20,7 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast._engine import arguments, loop, task
+from holdfast._engine import arguments, loop, scope, task
 from holdfast._standby.candidate import ANSWER_MAX, Candidate, Settings
 from holdfast.errors import HoldfastError, LeaseLost, StaleFence
 
@@ -182,12 +182,13 @@ class Run(Generic[T]):
 
     @contextlib.contextmanager
     def judging(self, turn: Turn, *cancelled: type[BaseException]) -> Iterator[None]:
-        """Surrounds the work, and drops its result or error if the master stands by again.
+        """Fences the work, and drops its result or error if the master stands by again.
 
         ``cancelled`` is the error with which the flavour cancels work.
         """
         try:
-            yield
+            with scope.within(self._around_work().adding(turn.grant)):
+                yield
         except _TooLate:
             pass
         except BaseException as error:
@@ -214,6 +215,9 @@ class Run(Generic[T]):
     @property
     def _is_last(self) -> bool:
         return bool(self._stopped.told) or self.pid != os.getpid()
+
+    def _around_work(self) -> scope.Scope:
+        return scope.current()
 
     async def _seek(self) -> Turn:
         try:

@@ -1,7 +1,8 @@
 """A *turn*: one period in which a standby owns its change source.
 
-A turn's *deadline* is the time at which another master may start. It is set by a move, or when a
-fifth of the lease is left. The work is then
+A turn's *deadline* is the time from which another master may start. It is set when a fifth of the
+lease is left, or by a move, of which the owner cannot tell whether it will be forced. The work is
+then
 
 1. *asked* to stop, at once;
 2. *cut off* just before the deadline: it is cancelled if it can be, and its calls and waits fail;
@@ -19,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Callable, TypeVar, cast
 
-from holdfast._engine import arguments, boottime, loop, task
+from holdfast._engine import arguments, boottime, grants, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
@@ -84,6 +85,10 @@ class Turn:
         engine, seconds = context.engine.for_writes_of(ttl), max(context.call_seconds, ttl)
         own = _TurnContext(engine, context.namespace, seconds, claim.lease.context.cluster, self)
         self.state = State(own, claim.fence)
+        self.grant = grants.Held(
+            claim.lease.renewer, claim.fence.to_wire(), f"the turn of {master}"
+        )
+        """What the writes of the work inherit. It is never dropped."""
 
     @property
     def is_stopping(self) -> bool:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from holdfast import errors
+from holdfast._engine import fences
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, stm_pb2
 from holdfast.errors import Reason
@@ -26,7 +27,7 @@ from .value import Content, Variable, from_wire
 
 if TYPE_CHECKING:
     from holdfast._engine.engine import Pending
-    from holdfast.changesources import AnyFence
+    from holdfast._engine.fences import Explicit
 
 TRANSACTION_KEYS_MAX = 4096
 """The largest number of variables in a commit."""
@@ -110,7 +111,7 @@ class Plan:
         size = sum(map(len, self._comparisons)) + sum(map(len, self._writes)) + sum(sizes)
         _check(Reason.TRANSACTION_TOO_LARGE, "a transaction", "bytes", size, TRANSACTION_BYTES_MAX)
 
-    def to_wire(self, namespace: str, fence: AnyFence | None = None) -> stm_pb2.CommitRequest:
+    def to_wire(self, namespace: str, fence: Explicit = None) -> stm_pb2.CommitRequest:
         """The request, without its number."""
         comparisons = (
             stm_pb2.Comparison(key=key, version=was.version, mod_revision=was.mod_revision)
@@ -122,12 +123,10 @@ class Plan:
             else stm_pb2.VariableWrite(key=key, delete=True)
             for key, content in sorted(self._writes.items(), key=_first)
         )
-        return stm_pb2.CommitRequest(
-            namespace=namespace,
-            comparisons=comparisons,
-            writes=writes,
-            fence=None if fence is None else fence.to_wire(),
-        )
+        request = stm_pb2.CommitRequest(namespace=namespace, comparisons=comparisons, writes=writes)
+        if fence is not None:
+            fences.put(request, fence)
+        return request
 
 
 def _first(item: tuple[bytes, object]) -> bytes:

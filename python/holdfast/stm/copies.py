@@ -12,7 +12,7 @@ import enum
 from typing import TYPE_CHECKING, Any
 
 from holdfast._engine import arguments
-from holdfast.errors import Applied, BadRequest, HoldfastError, Reason
+from holdfast.errors import Applied, HoldfastError
 
 from .commit import Plan
 from .errors import BusyRetry
@@ -278,13 +278,6 @@ def commit(store: Store, copies: Mapping[Key, Value], writes: Writes, deadline: 
 
 
 def _fenced(store: Store, copies: Iterable[Value]) -> Store:
-    """Gives a store without a fence the one under which the copies were read."""
-    fences = {value.store._reader.fence for value in copies}
-    read_under = [fence for fence in fences if fence is not None]
-    if store._reader.fence is not None or not read_under:
-        return store
-    if len(read_under) > 1:
-        raise BadRequest(
-            Reason.BAD_REQUEST, "a commit has one fence, and these copies have several"
-        )
-    return store.with_fence(read_under[0])
+    """Gives a store without a fence those under which the copies were read."""
+    read_under = {value.store._reader.fence for value in copies} - {None}
+    return store._under(*read_under) if read_under and store._reader.fence is None else store

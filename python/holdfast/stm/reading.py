@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from holdfast._allowed import Allowed
-    from holdfast.changesources import AnyFence
+    from holdfast._engine.fences import Explicit
     from holdfast.client import Client
 
     from .value import Variable
@@ -36,8 +36,8 @@ class Reader:
     def __init__(self, client: Client, *, allow_pickle: bool | Allowed) -> None:
         self.client = client
         self.allow_pickle = allow_pickle
-        self.fence: AnyFence | None = None
-        """The claim or lock that a writer of these variables must hold."""
+        self.fence: Explicit = None
+        """The claims and locks that a writer of these variables must hold."""
 
     def get(
         self,

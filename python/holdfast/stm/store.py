@@ -8,7 +8,7 @@ import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._allowed import Allowed
-from holdfast._engine import arguments
+from holdfast._engine import arguments, fences
 from holdfast.client import Client
 from holdfast.errors import Unavailable
 
@@ -26,6 +26,7 @@ from .value import PLAIN_TYPES, Snapshot, Variable
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from holdfast._engine.fences import Explicit
     from holdfast.changesources import AnyFence
 
 T = TypeVar("T")
@@ -98,13 +99,11 @@ class Store:
     def with_fence(self, fence: AnyFence) -> Store:
         """Returns the same store for the holder of a claim or a lock.
 
-        Its commits raise StaleFence if that is no longer held when they are applied.
+        Its commits raise StaleFence if that is no longer held when they are applied. The fence
+        counts beside those of this store, and the inherited ones.
         """
         arguments.check("fence", fence, "AnyFence | None")
-        store = copy.copy(self)
-        store._reader = copy.copy(self._reader)
-        store._reader.fence = fence
-        return store
+        return self._under(fence)
 
     def usevar(self, key: Key, islocked: bool = False) -> Value:  # noqa: ARG002
         """Reads a variable and returns a local copy. Blocks.
@@ -248,6 +247,12 @@ class Store:
             timeout=timeout,
         )
         return runner.run(function)
+
+    def _under(self, *explicit: Explicit) -> Store:
+        store = copy.copy(self)
+        store._reader = copy.copy(self._reader)
+        store._reader.fence = fences.joined(self._reader.fence, *explicit)
+        return store
 
     def _use(self, keys: Sequence[Key]) -> list[Variable]:
         encoded = [encode(key) for key in keys]

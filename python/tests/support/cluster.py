@@ -60,6 +60,8 @@ class Cluster:
     """Nodes that run as children of the test. A node is named by its index."""
 
     credential: Path | None = None
+    program: Path | None = None
+    """What nodes are started with, if not the program under test."""
 
     def __init__(self, directory: Path, ports: list[int], elections: Mapping[str, str]) -> None:
         """Each node has three ports: one for clients, one for peers, and a dead one."""
@@ -170,7 +172,7 @@ class Cluster:
 
     def _spawn(self, node: int, verb: list[str]) -> None:
         command = [
-            *(binary(), *verb, "--data-dir", str(self.data_dir(node))),
+            *(str(self.program or binary()), *verb, "--data-dir", str(self.data_dir(node))),
             *("--client-addr", self.direct[node], "--advertise-client", self._advertised(node)),
             *("--peer-addr", f"127.0.0.1:{self._ports[3 * node + 1]}"),
         ]

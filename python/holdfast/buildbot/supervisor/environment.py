@@ -19,10 +19,12 @@ _OF_SUPERVISOR = {
     *("WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "MAINPIDFDID", "SYSTEMD_EXEC_PID"),
     *("JOURNAL_STREAM", "INVOCATION_ID", "CREDENTIALS_DIRECTORY"),
     *("MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE", "PWD", "OLDPWD", "SHLVL", "_"),
+    "HOLDFAST_GRANTS",
 }
 """The variables that are never taken from a caller.
 
-systemd and shells set them for each process; see systemd.exec(5).
+systemd and shells set them for each process; see systemd.exec(5). The masters run under the claims
+and locks of the supervisor, and outlive those of a caller.
 """
 
 

@@ -4,12 +4,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
-from holdfast import BadRequest, NotFound, StaleFence, aio, twisted
+from holdfast import StaleFence, aio, twisted
 from holdfast.changesources import LockFence
 from holdfast.client import State
+from holdfast.commit import Step
 from holdfast.stm import Plan, Store
+from holdfast.transfer import ValueRow
 from tests.support.scale import NEVER
 
 
@@ -35,6 +39,8 @@ VALUES = {
     "add": lambda state, o, key: state.add(o, key),
     "append": lambda state, o, key: state.append(o, key, b"2"),
     "delete": lambda state, o, key: state.delete(o, key),
+    "import_rows": lambda state, o, key: state.import_rows([ValueRow(o, key + "+", b"2")]),
+    "commit": lambda state, _, key: state.commit([Step.put(("a", "A"), key, 2)]),
 }
 VARIABLES = {
     "usevar": lambda store, key: changed(store.usevar(key)).commit(),
@@ -46,7 +52,7 @@ VARIABLES = {
     "transact": lambda store, key: store.transact(lambda it: it.put(key, 2)),
 }
 EXEMPT = """get_object_id find_object_id get get_many list_objects list_objects_page list_state
-    list_state_page follow export import_rows with_fence with_budget with_writes dump read snapshot
+    list_state_page follow export with_fence with_budget with_writes dump read snapshot
     versions keys listing object"""
 
 
@@ -94,17 +100,22 @@ def test_a_write_of_a_variable(client, fences, write):
     assert store.usevar("key").value != 1
 
 
-def test_a_view_never_drops_its_fence(client, object_id, fences):
-    stale, live = fences
-    with pytest.raises(BadRequest, match="another"):
-        client.state.with_fence(stale).set(object_id, "key", b"1", fence=live)
-    copies = {key: Store(client).with_fence(it).usevar(key) for key, it in zip("ab", fences)}
-    with pytest.raises(BadRequest, match="several"):
-        Store(client).set_values(copies)
-    with pytest.raises(BadRequest, match="import"):
-        client.state.with_fence(live).import_rows([])
+def test_every_explicit_fence_counts(client, object_id, fences):
+    for one, other in (fences, fences[::-1]):
+        view, store = client.state.with_fence(one), Store(client).with_fence(one)
+        copies = {key: Store(client).with_fence(it).usevar(key) for key, it in zip("ab", fences)}
+        writes = [
+            partial(view.set, object_id, "key", b"1", fence=other),
+            partial(view.with_fence(other).set, object_id, "key", b"1"),
+            partial(VARIABLES["transact"], store.with_fence(other), "key"),
+            partial(Store(client).set_values, copies),
+        ]
+        for write in writes:
+            with pytest.raises(StaleFence):
+                write()
     with pytest.raises(TypeError):
         client.state.with_fence(None)
+    live = fences[1]
     assert client.state.with_fence(live).set(object_id, "key", b"1", fence=live).written
 
 
@@ -143,7 +154,5 @@ def test_the_fence_of_a_removed_source_is_stale(client, object_id):
     Store(client).transact(lambda it: it.put("key", 1))
     for writes, *arguments in views:
         for write in writes.values():
-            with pytest.raises(StaleFence) as raised:
+            with pytest.raises(StaleFence):
                 write(*arguments, "key")
-            assert isinstance(raised.value, NotFound)
-            assert raised.value.reason == "UNKNOWN_CHANGE_SOURCE"

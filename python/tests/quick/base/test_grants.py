@@ -1,4 +1,4 @@
-"""A write without a fence inherits that of the innermost enclosing claim or lock."""
+"""A write inherits the fences of all commands that it runs under."""
 
 # guarantee: fenced-writes
 
@@ -10,15 +10,19 @@ import pickle
 
 import pytest
 
-from holdfast import BadRequest, Client, NotFound, StaleFence
-from holdfast.stm import Store
-from holdfast.transfer import ValueRow
+from holdfast import BadRequest, Client, Refused, SourceRemoved, StaleFence, unfenced
+from holdfast.changesources import LockFence
+from holdfast.commit import Step
+from holdfast.persistence import Object, StoreRefused, make_store
+from holdfast.stm import Plan, Store
 from tests.quick.base.test_fences import VALUES, VARIABLES
 from tests.support.flavours import got, in_flavours
 from tests.support.fork import in_child
 from tests.support.scale import NEVER
 
 ORIGINS = {"claim": "the claim of job", "lock": "lock job"}
+ELSEWHERE = -1
+"""A session that this process is not in."""
 
 
 class Commands:
@@ -27,13 +31,15 @@ class Commands:
     def __init__(self, client, monkeypatch):
         self._client, self._monkeypatch = client, monkeypatch
 
-    def grant(self, kind, *, is_live, **fields):
-        """An entry of the list, for a new grant of ``job``."""
+    def grant(self, kind, *, is_live, is_lost=False, **fields):
+        """An entry of the list, for a new grant of ``job``, as release 0.12.0 writes it."""
         client = self._client
         if kind == "lock":
             held = client.locks.hold("job", ttl=NEVER)
             token, own = held.fence.token, {"session": os.getsid(0)}
-            if not is_live:
+            if is_lost:
+                client.masters.close_lease(client.locks.get("job").holders[0].lease_id)
+            elif not is_live:
                 held.release()
         else:
             source = client.changesources.find_id("job")
@@ -80,6 +86,32 @@ def test_every_write_inherits(commands, client, object_id, kind):
             one(Store(live), key)
         with refusal:
             stale.state.create_exclusive(object_id, "new", lambda _: pytest.fail("it has run"))
+        with refusal:
+            stale.removal.remove_object(object_id)
+        # A commit that only compares is a read.
+        assert stale.state.commit([Step.expect(("a", "A"), "absent", 0)]).committed
+        assert Store(stale).prepare(Plan().expect_version("absent", 0)).commit()
+        live.removal.remove_object(object_id, force=True)
+
+
+@pytest.mark.parametrize("size", [1, 5 << 20], ids=["one request", "upload"])
+def test_an_object_store_inherits(commands, cluster, client, size):
+    def store_under(*grants):
+        commands.enter(*grants)
+        return make_store(f"holdfast://{cluster.text}/{client.namespace}")
+
+    ended = commands.grant("lock", is_live=False)
+    successor = store_under(commands.grant("lock", is_live=True))
+    id_ = successor.save(Object("Job", b"n" * size))
+    old = store_under(ended)
+    job = old.load(id_)
+    job.body = b"o" * size
+    for write in (lambda: old.save(job), lambda: old.remove(id_)):
+        with pytest.raises(StoreRefused, match="inherited from lock job"):
+            write()
+    assert store_under().load(id_).body[:1] == b"n"
+    with unfenced():
+        old.remove(id_)
 
 
 @in_flavours()
@@ -91,10 +123,11 @@ async def test_the_first_call_of_each_flavour_inherits(flavour, commands, object
     await got(own.close())
 
 
-def test_the_innermost_grant_of_the_cluster_and_namespace_counts(commands, client):
-    stale, live = commands.grant("lock", is_live=False), commands.grant("claim", is_live=True)
-    with commands.enter(stale, live) as own:
-        write(own)
+def test_all_grants_of_the_cluster_and_namespace_count(commands, client):
+    stale, live = commands.grant("claim", is_live=False), commands.grant("lock", is_live=True)
+    for grants in ((stale, live), (live, stale)):
+        with commands.enter(*grants) as own, pytest.raises(StaleFence, match="the claim of job"):
+            write(own)
     for elsewhere in ({"cluster": "other"}, {"namespace": "other"}):
         with commands.enter(live, {**stale, **elsewhere}) as own:
             write(own)
@@ -107,60 +140,112 @@ def test_the_innermost_grant_of_the_cluster_and_namespace_counts(commands, clien
             write(other.in_namespace(client.namespace))
 
 
-def test_own_fences_win_and_explicit_endpoints_inherit_nothing(commands, cluster, object_id):
-    with commands.enter(commands.grant("claim", is_live=False)) as own, Client(cluster.text) as it:
-        write(it)
-        assert own.standby("s", "m2", ttl=NEVER).run(write) == 1
-        assert own.state.import_rows([ValueRow(object_id, "imported", b"1")]) == 1
-        with own.locks.hold("own", ttl=NEVER) as held:
-            assert own.state.set(object_id, "key", b"2", fence=held.fence).written
-        with pytest.raises(StaleFence) as raised:
-            own.state.set(object_id, "key", b"3", fence=held.fence)
+def test_only_unfenced_takes_a_fence_away(commands, cluster, client, object_id):
+    own = commands.enter(commands.grant("claim", is_live=False))
+    refusal = pytest.raises(StaleFence, match="the claim of job")
+    with own, Client(cluster.text) as explicit, own.locks.hold("own", ttl=NEVER) as held:
+        store = Store(cluster.text, namespace=client.namespace)
+        writes = [
+            lambda: write(explicit),
+            lambda: store.transact(lambda it: it.put("key", 1)),
+            lambda: own.state.set(object_id, "key", b"2", fence=held.fence),
+            lambda: own.standby("s", "m2", ttl=NEVER).run(write),
+        ]
+        for one in writes:
+            with refusal as raised:
+                one()
+            assert raised.value.fields["inherited_from"] == "the claim of job"
+            with unfenced():
+                one()
+    with unfenced(), pytest.raises(StaleFence) as raised:
+        client.state.set(object_id, "key", b"3", fence=held.fence)
     assert "inherited" not in str(raised.value)
 
 
+def test_a_write_has_up_to_64_fences(commands, client):
+    holds = [client.locks.hold(str(nth), ttl=NEVER).fence for nth in range(65)]
+    entry = commands.grant("lock", is_live=False)
+    grants = [{**entry, "name": one.lock, "fence": str(one.token)} for one in holds]
+    with commands.enter(*grants[:64], grants[0]) as own:
+        write(own)
+    with commands.enter(*grants) as own, pytest.raises(Refused, match="64"):
+        write(own)
+
+
 @pytest.mark.parametrize("kind", ORIGINS)
-def test_a_daemon_leaves_a_lock_behind_but_not_a_claim(commands, kind):
+def test_another_cluster_at_the_endpoint_of_a_grant_is_refused(commands, cluster, kind):
+    there = cluster.endpoints[0].replace("127.0.0.1", "LocalHost")
+    grant = commands.grant(kind, is_live=True, cluster="old", endpoints=[there])
+    with commands.enter(grant) as own:
+        with pytest.raises(StaleFence, match=f"has replaced cluster old at .* {ORIGINS[kind]}$"):
+            write(own)
+        write(own.in_namespace(f"{own.namespace}-other"))
+    with commands.enter({**grant, "endpoints": ["127.0.0.1:1"]}) as own:
+        write(own)
+    if kind == "lock":
+        with commands.enter({**grant, "session": ELSEWHERE}) as daemon:
+            write(daemon)
+
+
+def test_a_daemon_drops_a_released_lock_and_writes_once(commands, object_id):
     def daemon():
         with pytest.raises(StaleFence):
             write(own)
         os.setsid()
-        if kind == "lock":
-            write(own)
-        else:
-            with pytest.raises(StaleFence):
-                write(own)
+        assert [own.state.add(object_id, "n") for _ in range(2)] == [1, 2]
 
-    own = commands.enter(commands.grant(kind, is_live=False))
+    outer, inner = (commands.grant("lock", is_live=False) for _ in range(2))
+    own = commands.enter(outer, inner)
     assert in_child(daemon) == 0
+    with commands.enter({**outer, "session": ELSEWHERE}) as detached:
+        store = Store(detached)
+        store.transact(lambda it: it.put("n", it.get("n", 0) + 1))
+        assert store.usevar("n").version == 1
 
 
-def test_a_pickled_client_inherits_from_the_process_that_loads_it(commands, client, monkeypatch):
+@pytest.mark.parametrize("kind", ORIGINS)
+def test_a_daemon_never_drops_a_lost_lock_or_a_claim(commands, object_id, kind):
+    released = commands.grant("lock", is_live=False, session=ELSEWHERE)
+    lost = commands.grant(kind, is_live=False, is_lost=True, session=ELSEWHERE)
+    refusal = pytest.raises(StaleFence, match=ORIGINS[kind])
+    for grants in ((released, lost), (lost, released)):
+        with commands.enter(*grants) as own:
+            with refusal:
+                write(own)
+            with refusal:
+                own.state.create_exclusive(object_id, "new", lambda _: pytest.fail("it has run"))
+
+
+def test_a_daemon_never_drops_an_explicit_fence(commands, object_id):
+    grant = commands.grant("lock", is_live=False, session=ELSEWHERE)
+    with commands.enter(grant) as own, pytest.raises(StaleFence):
+        own.state.set(object_id, "key", b"1", fence=LockFence("job", int(grant["fence"])))
+
+
+def test_a_pickled_client_inherits_from_the_process_that_loads_it(commands, monkeypatch):
     pickled = pickle.dumps(commands.enter(commands.grant("claim", is_live=False)))
     with pickle.loads(pickled) as own, pytest.raises(StaleFence):
-        write(own)
-    with pickle.loads(pickle.dumps(client)) as own:
         write(own)
     monkeypatch.setenv("HOLDFAST_GRANTS", "")
     with pickle.loads(pickled) as own:
         write(own)
 
 
-def test_the_refusal_for_a_removed_source_keeps_its_type(commands, client):
-    grant = commands.grant("claim", is_live=False)
-    client.removal.remove_changesource(int(grant["source"]))
-    with commands.enter(grant) as own, pytest.raises(StaleFence, match="inherited") as raised:
+def test_the_refusal_for_an_unknown_source_keeps_its_type(commands):
+    grant = commands.grant("claim", is_live=False, source=str(2**50))
+    with commands.enter(grant) as own, pytest.raises(SourceRemoved, match="inherited"):
         write(own)
-    assert isinstance(raised.value, NotFound)
 
 
 def test_a_malformed_list_is_an_error(commands, cluster, monkeypatch):
     claim, lock = (commands.grant(kind, is_live=False) for kind in ORIGINS)
     faults = [{"kind": "lease"}, {"cluster": ""}, {"fence": 12}, {"fence": str(2**64)}]
+    faults += [{"endpoints": "127.0.0.1:1"}, {"endpoints": [1]}]
     entries = [1, {}, {**claim, "source": "-3"}, {**lock, "session": "1"}]
     entries += [{**claim, **fault} for fault in faults]
     for text in ["job:12", "{}", "[" * 100_000, *(json.dumps([one]) for one in entries)]:
         monkeypatch.setenv("HOLDFAST_GRANTS", text)
         with pytest.raises(BadRequest, match="HOLDFAST_GRANTS is malformed"):
             Store()
-    Client(cluster.text)
+    with pytest.raises(StoreRefused, match="HOLDFAST_GRANTS is malformed"):
+        make_store(f"holdfast://{cluster.text}").list()

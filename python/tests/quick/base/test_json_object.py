@@ -77,7 +77,7 @@ async def test_a_function_that_loses_a_race_gets_the_other_value(flavour, own, c
 
 @pytest.mark.parametrize(("stored", "stands"), [(b'"other"', "other"), (None, None)])
 def test_a_set_that_loses_returns_the_value_that_stands(client, monkeypatch, stored, stands):
-    async def lose(*_):
+    async def lose(*_, **__):
         return state.Written(False, stored, 1, 1)
 
     monkeypatch.setattr(state.State, "set", lose)
@@ -118,6 +118,8 @@ def test_every_write_has_the_fence_of_the_view(client):
         lambda: values.set("key", 2),
         lambda: values.update("key", str),
         lambda: values.atomic_create("new", list),
+        lambda: values.create("new", 2),
+        lambda: values.add("key"),
         lambda: values.delete("key"),
     ):
         with pytest.raises(StaleFence):
@@ -133,9 +135,11 @@ def test_every_write_has_the_fence_of_the_view(client):
         (lambda values: values.set("key", 2), 2, 2),
         (lambda values: values.atomic_create("key", lambda: 2), 2, 5),
         (lambda values: values.update("key", lambda n: n + 1, 0), 1, 6),
+        (lambda values: values.create("key", 2), True, False),
+        (lambda values: values.add("key", 2), 2, 7),
         (lambda values: values.delete("key"), False, True),
     ],
-    ids=["get", "set", "atomic_create", "update", "delete"],
+    ids=["get", "set", "atomic_create", "update", "create", "add", "delete"],
 )
 def test_a_handle_outlives_its_object(client, caplog, call, alone, after_another):
     values = client.state.object("a", "A")

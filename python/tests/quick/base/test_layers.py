@@ -9,8 +9,9 @@ import holdfast
 
 PACKAGE = Path(holdfast.__file__).parent
 LAYERS = [
-    "_call _pasted _records _wire errors",
+    "_call _json_text _pasted _records _wire errors",
     "_engine",
+    "_values commit",
     "_allowed _events changesources cluster exclusive follow instance masters state transfer watch",
     "_lease held_claim lease locks removal",
     "_standby standby",

@@ -21,6 +21,7 @@ import pytest
 
 from holdfast import stm
 from holdfast._engine import task, waiting
+from holdfast.instance import Instance
 from tests.support.scale import HANG, NEVER, report, scale
 
 PROGRAM = Path(__file__).with_name("signalled.py")
@@ -113,3 +114,35 @@ def test_interrupt_before_the_hand_over_warns_of_nothing(client, recwarn):
     waiting.run(lambda: task.sleep(0))
     gc.collect()
     assert [str(one.message) for one in recwarn if one.category is RuntimeWarning] == []
+
+
+def test_interrupt_as_a_block_begins_frees_what_was_held(client):
+    def enter(held, nth):
+        """Returns whether the block has begun, if it is interrupted at the nth place."""
+        has_begun = []
+
+        def block():
+            with held.pop():
+                sys.setprofile(None)
+                has_begun.append(True)
+
+        # The first two places are the call of `block`, and the return from `pop`.
+        is_interrupted(block, nth + 2)
+        return has_begun
+
+    source = client.changesources.find_id("s")
+    with client.hold_lease("owner", Instance.random(), NEVER) as lease:
+        takes = [
+            lambda _: client.locks.hold("job", ttl=NEVER, wait=HANG),
+            lambda _: lease.hold_claim(source),
+            lambda nth: client.hold_lease(str(nth), Instance.random(), NEVER),
+        ]
+        for take in takes:
+            for nth in itertools.count():
+                held = take(nth)
+                has_begun = enter([held], nth)
+                assert not held.is_live, f"place {nth}"
+                client.state.object("a", "A").set("key", nth)
+                if has_begun:
+                    assert nth > 0
+                    break

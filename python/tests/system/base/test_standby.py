@@ -8,6 +8,7 @@ import logging
 import queue
 import subprocess
 import sys
+import threading
 import time
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,7 @@ import pytest
 
 from holdfast import AccessDenied, Applied, StaleFence, aio
 from holdfast._engine import engine
-from tests.support.checkout import ROOT
+from tests.support.checkout import ROOT, binary
 from tests.support.claims import queue_of, token_of
 from tests.support.cluster import run_cluster, wait_until
 from tests.support.guide import blocks
@@ -154,6 +155,31 @@ def test_the_consumer_of_the_manual_continues_after_its_cursor(cluster, client):
             wait_until(lambda old=old: progress.get("cursor", None) != old, "it stores a cursor")
             consumer.kill()
             assert consumer.stdout.read().decode() == f"{key} is 1\n"
+
+
+# guarantee: work-stops-first
+def test_a_plain_move_waits_for_a_step_that_blocks(cluster, client):
+    def work(_):
+        is_working.set()
+        may_end.wait(HANG)
+
+    is_working, may_end, is_overdue = (threading.Event() for _ in range(3))
+    source = client.changesources.find_id("s")
+    old = client.standby("s", "old", ttl=NEVER, on_overdue=is_overdue.set)
+    with old.start(work):
+        assert is_working.wait(HANG)
+        token = token_of(client, source)
+        with running(client.standby("s", "new", ttl=NEVER)) as (next_turn, _):
+            wait_until(lambda: queue_of(client, source), "the target waits")
+            place = [f"--endpoints={cluster.text}", f"--namespace={client.namespace}"]
+            move = [binary(), "changesource", "move", "s", "new", *place]
+            move.append(f"--timeout={lasting(1.0):.0f}s")
+            done = subprocess.run(move, env=cluster.environment, capture_output=True, text=True)
+            assert (done.returncode, "goes on" in done.stderr) == (1, True), done.stderr
+            assert is_overdue.wait(HANG)
+            assert token_of(client, source) == token
+            may_end.set()
+            assert next_turn().fence.token > token
 
 
 @pytest.mark.timed

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast import Client, StaleFence
 from tests.support.checkout import ROOT
-from tests.support.cluster import run_holdfast, wait_until
+from tests.support.cluster import run_cluster, run_holdfast, wait_until
 from tests.support.scale import HANG, NEVER
 
 CLAIM = ["changesource", "claim", "job", "--as=a", f"--ttl={NEVER:.0f}s", "--"]
@@ -47,6 +47,14 @@ def test_a_write_after_the_end_of_a_command_is_refused(under, monkeypatch, comma
         with pytest.raises(StaleFence, match=f"inherited from {origin}$"):
             values.set("under", False)
         assert values.get("under") is True
+
+
+def test_another_cluster_at_the_same_ports_refuses_a_write(monkeypatch):
+    with run_cluster(1) as cluster:
+        monkeypatch.setenv("HOLDFAST_GRANTS", cluster.run(*LOCK, "printenv", "HOLDFAST_GRANTS"))
+        cluster.replace()
+        with cluster.client() as late, pytest.raises(StaleFence, match="has replaced cluster"):
+            late.state.object("a", "A").set("key", 1)
 
 
 def test_a_daemon_writes_after_its_lock_has_ended(under, client):

@@ -14,8 +14,9 @@ import pytest
 from gc3libs.persistence.store import make_store
 from gc3libs.session import Session
 
+from tests.support.checkout import binary
 from tests.support.cluster import wait_until
-from tests.support.scale import bound
+from tests.support.scale import NEVER, bound
 from tests.system.gc3 import script
 from tests.system.gc3.tasks import Echo, Job
 
@@ -125,6 +126,22 @@ def test_script_runs_to_its_end_and_tools_see_it(home, url):
     assert make_store(url).list() == ids
     home.tool("gclean", *ids)
     assert make_store(url).list() == []
+
+
+# guarantee: fenced-writes
+@pytest.mark.usefixtures("local_backend")
+def test_script_saves_under_commands_until_they_end(home, cluster, namespace, url):
+    place = [f"--endpoints={cluster.text}", f"--namespace={namespace}", f"--ttl={NEVER:.0f}s"]
+    claim = ["changesource", "claim", "job", "--as=a", *place, "--"]
+    lock = [binary(), "lock", "session", *place, "--"]
+    launch = ["env", "-C", str(home.directory), f"HOME={home.directory}", f"PYTHONPATH={PACKAGE}"]
+    shell = ["sh", "-c", 'printenv HOLDFAST_GRANTS; exec "$@"', "-"]
+    printed = cluster.run(*claim, *lock, *shell, *launch, *LAUNCH, *home.script(url))
+    assert f"TERMINATED  {STEPS}/{STEPS}" in printed
+    ids = make_store(url).list()
+    home.environment["HOLDFAST_GRANTS"] = printed.splitlines()[0]
+    assert "inherited from the claim of job" in home.fail(*home.script(url, "late"))
+    assert make_store(url).list() == ids
 
 
 # By itself, GC3Pie overwrites the index with the tasks that a tool has loaded.
