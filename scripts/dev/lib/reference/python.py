@@ -17,7 +17,7 @@ from reference.markdown import code, escaped, link, table
 
 INTRODUCTION = """\
 This is the API of the package `holdfast-cluster`.
-`holdfast` itself exports `Client`, `StandbyStatus` and the names of `holdfast.errors`.
+`holdfast` itself exports `Client`, `StandbyStatus`, `unfenced` and the names of `holdfast.errors`.
 For examples, see the guides to [the client](../guides/python.md), \
 [STM](../guides/transactions.md), \
 [GC3Pie](../guides/gc3pie.md) and [Buildbot](../buildbot/README.md)."""
@@ -26,14 +26,16 @@ CLIENT = (
     "HeldClaim ChangeSources Masters Removal Watch Follower Cluster"
 )
 MODULES = {
+    "": "unfenced",
     "client": CLIENT,
     "aio": f"{CLIENT} Made",
     "twisted": f"{CLIENT} Made",
     "errors": "*",
-    "state": "Value Written Created StateItem Object Page",
+    "state": "Value Written Created StateItem JsonItem Object Page",
+    "commit": "Step Committed FailedExpectation",
     "follow": "Batch",
     "exclusive": "Creator",
-    "transfer": "Row MasterRow ChangeSourceRow ObjectRow ValueRow",
+    "transfer": "Row MasterRow ChangeSourceRow ObjectRow ValueRow ExpiringValueRow",
     "locks": "Lock LockHolder LockWaiter Requester Slots UNLIMITED",
     "lease": "Loss",
     "standby": "StandbyStatus",
@@ -83,7 +85,8 @@ def page(source: Path) -> Iterator[str]:
     package = griffe.load(
         "holdfast", extensions=extensions, search_paths=[source], allow_inspection=False
     )
-    modules = {package[name]: _public(package[name], names) for name, names in MODULES.items()}
+    listed: list[Item] = [package[name] if name else package for name in MODULES]
+    modules = {one: _public(one, names) for one, names in zip(listed, MODULES.values())}
     yield from ("# Python reference", INTRODUCTION)
     rows = [
         (link(module.path), ", ".join(link(item.path, item.name) for item in items))
