@@ -67,7 +67,8 @@ def main(arguments: list[str] | None = None) -> int:
             read(args.url, sys.stdout.buffer)
         else:
             done = write(args.url, sys.stdin.buffer, overwrite=args.overwrite)
-            print(json.dumps({"written": done.written, "ungrouped": done.ungrouped}))
+            lost = {"ungrouped": done.ungrouped, "unexpiring": done.unexpiring}
+            print(json.dumps({"written": done.written, **lost}))
     except SqlError as error:
         print(error.text(), file=sys.stderr)
         return 1

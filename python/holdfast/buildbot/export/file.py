@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
+from holdfast.transfer import ChangeSourceRow, ExpiringValueRow, MasterRow, ObjectRow, Row, ValueRow
 
 SCHEMA = "holdfast.export/v1"
 """The schema name in the header line."""
@@ -50,6 +50,7 @@ _COUNTED = {
     ChangeSourceRow: "changesources",
     ObjectRow: "objects",
     ValueRow: "state",
+    ExpiringValueRow: "state",
 }
 
 
@@ -91,7 +92,7 @@ class Writer:
         self._out.write(line)
 
 
-def _members(row: Row) -> dict[str, object]:
+def _members(row: Row) -> Mapping[str, object]:
     if isinstance(row, MasterRow):
         active = str(row.last_active_ms)
         return {"kind": "master", "id": str(row.id), "name": row.name, "last_active_ms": active}
@@ -106,7 +107,10 @@ def _members(row: Row) -> dict[str, object]:
         value = row.value.decode("utf-8")
     except UnicodeDecodeError:
         value = {"base64": base64.b64encode(row.value).decode("ascii")}
-    return {"kind": "state", "object_id": str(row.object_id), "key": row.name, "value": value}
+    members = {"kind": "state", "object_id": str(row.object_id), "key": row.name, "value": value}
+    if isinstance(row, ExpiringValueRow):
+        members["remaining_ms"] = str(round(row.remaining * 1000))
+    return members
 
 
 class Reader:
@@ -164,9 +168,10 @@ class Reader:
         if kind == "object":
             return ObjectRow(members.number("id"), members.text("name"), members.text("class"))
         if kind == "state":
-            return ValueRow(
-                members.number("object_id"), members.text("key"), members.value("value")
-            )
+            value = (members.number("object_id"), members.text("key"), members.value("value"))
+            if members.has("remaining_ms"):
+                return ExpiringValueRow(*value, members.number("remaining_ms") / 1000)
+            return ValueRow(*value)
         raise self._bad(f"there are no rows of kind {kind!r}")
 
     def _check_end(self, members: _Members, crc: int) -> None:
@@ -216,6 +221,9 @@ class _Members:
         if not isinstance(members, dict):
             raise BadExportError(number, "it is no object of JSON")
         return cls(number, members)
+
+    def has(self, name: str) -> bool:
+        return name in self._members
 
     def take(self, name: str) -> Any:
         if name not in self._members:

@@ -11,7 +11,7 @@ from buildbot.util.sautils import hash_columns
 
 from holdfast.buildbot.core.stored import COPIES
 from holdfast.buildbot.export.connection import SqlError
-from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
+from holdfast.transfer import ChangeSourceRow, ExpiringValueRow, MasterRow, ObjectRow, Row, ValueRow
 
 _ROWS_AT_ONCE = 1000
 """How many rows of a result are held in memory at once."""
@@ -81,6 +81,8 @@ class RowWriter:
         self._values: tuple[int, dict[str, str]] = (0, {})
         self.written = 0
         self.ungrouped = 0
+        self.unexpiring = 0
+        """How many values had a lifetime, which the database cannot store."""
 
     def write(self, line: int, row: Row) -> None:
         """Writes a row. ``line`` is its line number, for errors."""
@@ -105,6 +107,7 @@ class RowWriter:
             return self._sources.add(row.id, (row.name,), name_hash=hash_columns(row.name))
         if isinstance(row, ObjectRow):
             return self._objects.add(row.id, (row.name, row.class_name))
+        self.unexpiring += isinstance(row, ExpiringValueRow)
         return self._write_value(row)
 
     def _write_value(self, row: ValueRow) -> bool:

@@ -11,7 +11,7 @@ import zlib
 import pytest
 
 from holdfast.buildbot.export.file import LINE_BYTES_MAX, BadExportError, Head, Reader, Writer
-from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
+from holdfast.transfer import ChangeSourceRow, ExpiringValueRow, MasterRow, ObjectRow, Row, ValueRow
 
 HEAD = Head("c", "default", 2**64 - 1)
 ROWS: list[Row] = [
@@ -63,6 +63,17 @@ def bad(file: bytes) -> BadExportError:
 # guarantee: lossless-export
 def test_what_is_written_is_what_the_command_writes() -> None:
     assert written() == FILE
+
+
+@pytest.mark.parametrize("remaining_ms", [0, 1001, 315_619_199_999])
+def test_a_value_keeps_its_remaining_time(remaining_ms: int) -> None:
+    row = ExpiringValueRow(1, "k", b"1", remaining_ms / 1000)
+    out = io.BytesIO()
+    writer = Writer(out, HEAD)
+    writer.row(row)
+    writer.end()
+    assert b',"key":"k","value":"1","remaining_ms":"%d"}\n' % remaining_ms in out.getvalue()
+    assert read(out.getvalue()) == [row]
 
 
 # guarantee: lossless-export

@@ -200,7 +200,9 @@ def test_the_program_reads_and_writes(full: Database, empty: Database) -> None:
     read = run("read", full.url)
     assert (read.returncode, read.stdout) == (0, exported(full)), read.stderr
     written = run("write", empty.url, source=read.stdout)
-    assert json.loads(written.stdout) == {"written": 15, "ungrouped": 0}, written.stderr
+    assert json.loads(written.stdout) == {"written": 15, "ungrouped": 0, "unexpiring": 0}, (
+        written.stderr
+    )
     refusal = run("write", empty.url, source=export_of(ValueRow(2, "nan", b"2")))
     assert (refusal.returncode, refusal.stdout) == (1, b"")
     assert refusal.stderr.decode().splitlines() == [
@@ -211,7 +213,7 @@ def test_the_program_reads_and_writes(full: Database, empty: Database) -> None:
         "--overwrite",
     ]
     overwritten = run("write", empty.url, "--overwrite", source=export_of(ValueRow(2, "nan", b"2")))
-    assert json.loads(overwritten.stdout) == {"written": 1, "ungrouped": 0}
+    assert json.loads(overwritten.stdout) == {"written": 1, "ungrouped": 0, "unexpiring": 0}
 
 
 # guarantee: lossless-export

@@ -122,6 +122,16 @@ def test_contradictions_are_refused_on_both_ways(
     assert all(not rows for rows in empty.rows().values())
 
 
+def test_a_value_with_a_lifetime_is_written_and_counted(
+    command: Command, client: Client, empty: Database
+) -> None:
+    values = client.state.object("a", "A")
+    values.set("brief", 1, expire=3600)
+    values.set("kept", 2)
+    assert command.ok("export", "--to-buildbot-sql", empty.url)["unexpiring"] == "1"
+    assert {row[1:] for row in empty.rows()["object_state"]} == {("brief", "1"), ("kept", "2")}
+
+
 # guarantee: lossless-export, bounded-resources
 def test_what_the_cluster_does_not_take_is_named(command: Command, full: Database) -> None:
     full.insert(Model.object_state, {"objectid": 2, "name": "", "value_json": "1"})
