@@ -8,7 +8,7 @@ from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
 HERE = ["python", "stored-objects", "transactions"]
-ELSEWHERE = ["separate-databases", "state-and-claims", "gc3pie", "http"]
+ELSEWHERE = ["separate-databases", "state-and-claims", "lifetimes-and-commits", "gc3pie", "http"]
 
 
 @pytest.mark.parametrize("name", HERE)

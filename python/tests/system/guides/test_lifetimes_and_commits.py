@@ -1,0 +1,98 @@
+"""The recipes of docs/guides/lifetimes-and-commits.md run as typed, and their consumers survive."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import math
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+
+from tests.support.checkout import ROOT
+from tests.support.cluster import run_cluster, wait_until
+from tests.support.guide import Guide, blocks
+from tests.support.scale import HANG, report, scale
+
+PAGE = ROOT / "docs/guides/lifetimes-and-commits.md"
+KILLS = scale(20, 3)
+BACKLOG = 20
+"""How many orders wait for each run of a consumer, so that it is busy when it is killed."""
+
+
+def test_all_blocks_of_the_guide_run(guide: Guide) -> None:
+    for block in blocks(PAGE):
+        guide.run(block)
+
+
+@contextlib.contextmanager
+def killed_afterwards(command, directory, environment):
+    process = subprocess.Popen(command, cwd=directory, env=environment, start_new_session=True)
+    try:
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait(HANG)
+
+
+# guarantee: state-commits, follow
+@pytest.mark.parametrize(
+    ("program", "file"),
+    [(sys.executable, "tally.py"), ("bash", "tally.sh")],
+    ids=["python", "http"],
+)
+def test_a_consumer_that_is_killed_has_each_effect_once(tmp_path, program, file):
+    (block,) = (block for block in blocks(PAGE) if block.file == file)
+    (tmp_path / file).write_text(block.code)
+    with run_cluster(1) as cluster, cluster.client() as client:
+        environment = {
+            **cluster.environment,
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(ROOT / "python"),
+            "HOLDFAST_ENDPOINTS": cluster.text,
+            "URL": f"http://{cluster.text}",
+        }
+        orders, tally = (client.state.object(name, "cli") for name in ("orders", "tally"))
+        totals = client.state.follow(client.state.get_object_id("tally", "cli"))
+        # The first batch shows that the follower sees each later change.
+        tally.set("total", 0)
+        assert totals.next(HANG).values == {"total": b"0"}
+        made, busy, restarts = 0, 0, iter(range(KILLS))
+
+        def consumed():
+            return math.isqrt(2 * tally.get("total"))
+
+        def consume_until(count):
+            """Runs the consumer as a service manager would, and kills it soon after that order."""
+            while True:
+                with killed_afterwards([program, file], tmp_path, environment) as process:
+                    wait_until(
+                        lambda: consumed() >= count or process.poll() is not None,
+                        f"order {count} is consumed",
+                    )
+                    if process.poll() is None:
+                        time.sleep(random.uniform(0, 0.005))
+                        return
+                # Only a late commit of its predecessor may end it.
+                assert next(restarts, None) is not None, "the consumer keeps ending"
+
+        for _ in range(KILLS):
+            before = consumed()
+            while made < before + BACKLOG:
+                made += 1
+                # The amounts differ, so that the totals show a repeated or a missed order.
+                orders.create(f"id-{made}", made, expire=3600)
+            consume_until(before + 1)
+            busy += consumed() < made
+        consume_until(made)
+        for total in itertools.accumulate(range(1, made + 1)):
+            assert int(totals.next(HANG).values["total"]) == total
+        assert tally.get("total") == total
+        totals.close()
+        report(f"kills of {file} with orders waiting", f"{busy} of {KILLS}")
