@@ -327,7 +327,7 @@ class State:
         name: str,
         value: bytes,
         *,
-        expire: float | None,
+        expire: float | None = None,
         fence: AnyFence | None,
         token: int | None,
     ) -> Created:
