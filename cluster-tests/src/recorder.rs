@@ -148,7 +148,7 @@ pub fn outcome(result: Result<Answer, Error>) -> Outcome {
 pub fn found(value: Option<Value>) -> Answer {
     match value {
         None => Answer::Absent,
-        Some(Value { bytes, mod_revision, revision }) => {
+        Some(Value { bytes, mod_revision, revision, .. }) => {
             Answer::Found { held: Held { value: bytes.into(), mod_revision }, revision }
         }
     }

@@ -192,7 +192,7 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
         Some(Reason::WipedDirectory) => Failure::new(Code::WipedDirectory, message)
             .help("remove the old member (holdfast members remove), then join as a new one"),
         Some(Reason::TransactionTooLarge) => Failure::new(Code::LimitReached, message)
-            .help("commit it in parts: at most 4,096 keys, and 8 MiB of keys and values"),
+            .help("commit it in parts: at most 4,096 variables or 256 steps on values, and 8 MiB"),
         Some(Reason::VersionFromFuture) => Failure::new(Code::BadRequest, message)
             .help("read the variable, and compare with the version that it has"),
         Some(Reason::SessionExpired | Reason::UnknownSession) => Failure::new(Code::SessionExpired, message)

@@ -1,5 +1,5 @@
 //! The commands that work with a cluster or its data. Each module has the flags and code of one subcommand,
-//! except `fence`, `guarded`, `remove` and `stray`, which several of them share.
+//! except `fence`, `guarded`, `remove`, `script` and `stray`, which several of them share.
 
 pub(crate) mod changesource;
 pub(crate) mod clients;
@@ -17,6 +17,7 @@ pub(crate) mod namespace;
 pub(crate) mod object;
 pub(crate) mod recovery;
 mod remove;
+mod script;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;

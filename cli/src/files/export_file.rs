@@ -10,6 +10,7 @@
 use std::fmt;
 use std::io::{self, BufRead, Write};
 use std::str::FromStr;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::lines::{Bad, Line as TextLine, Lines};
 use crate::output::Audience;
+use crate::words::millis;
 
 /// The schema name in the first line.
 pub(crate) const SCHEMA: &str = "holdfast.export/v1";
@@ -55,7 +57,7 @@ impl Counts {
             Row::Master { .. } => &mut self.masters,
             Row::ChangeSource { .. } => &mut self.changesources,
             Row::Object { .. } => &mut self.objects,
-            Row::Value { .. } => &mut self.state,
+            Row::Value { .. } | Row::ExpiringValue { .. } => &mut self.state,
         };
         kind.0 += 1;
     }
@@ -77,11 +79,32 @@ impl fmt::Display for Counts {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 enum Line {
-    Master { id: Number<i64>, name: String, last_active_ms: Number<u64> },
-    ChangeSource { id: Number<i64>, name: String, group: Option<String> },
-    Object { id: Number<i64>, name: String, class: String },
-    State { object_id: Number<i64>, key: String, value: Bytes },
-    End { rows: Counts, crc32: String },
+    Master {
+        id: Number<i64>,
+        name: String,
+        last_active_ms: Number<u64>,
+    },
+    ChangeSource {
+        id: Number<i64>,
+        name: String,
+        group: Option<String>,
+    },
+    Object {
+        id: Number<i64>,
+        name: String,
+        class: String,
+    },
+    State {
+        object_id: Number<i64>,
+        key: String,
+        value: Bytes,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        remaining_ms: Option<Number<u64>>,
+    },
+    End {
+        rows: Counts,
+        crc32: String,
+    },
 }
 
 /// A 64-bit number, encoded as a string.
@@ -128,6 +151,7 @@ impl From<Vec<u8>> for Bytes {
 
 impl Line {
     fn of(row: Row) -> Line {
+        let remaining_ms = row.remaining().map(|time| Number(millis(time)));
         match row {
             Row::Master { id, name, last_active_ms } => {
                 Line::Master { id: Number(id), name, last_active_ms: Number(last_active_ms) }
@@ -138,8 +162,13 @@ impl Line {
             Row::Object { id, name, class_name } => {
                 Line::Object { id: Number(id), name, class: class_name }
             }
-            Row::Value { object, name, bytes } => {
-                Line::State { object_id: Number(object), key: name, value: bytes.into() }
+            Row::Value { object, name, bytes } | Row::ExpiringValue { object, name, bytes, .. } => {
+                Line::State {
+                    object_id: Number(object),
+                    key: name,
+                    value: bytes.into(),
+                    remaining_ms,
+                }
             }
         }
     }
@@ -235,14 +264,14 @@ impl<R: BufRead> Reader<R> {
             Line::Object { id: Number(id), name, class } => {
                 Row::Object { id, name, class_name: class }
             }
-            Line::State { object_id: Number(object), key: name, value } => {
+            Line::State { object_id: Number(object), key: name, value, remaining_ms } => {
                 let bytes = match value {
                     Bytes::Text(text) => text.into_bytes(),
                     Bytes::Base64(Base64 { base64 }) => BASE64.decode(base64).map_err(|error| {
                         self.lines.bad(format!("the value is not base64: {error}"))
                     })?,
                 };
-                Row::Value { object, name, bytes }
+                Row::value(object, name, bytes, remaining_ms.map(|ms| Duration::from_millis(ms.0)))
             }
             Line::End { rows, crc32 } => return self.end(&rows, &crc32).map(|()| None),
         };
@@ -347,6 +376,20 @@ mod tests {
             end,
             format!("{{\"kind\":\"end\",\"rows\":{counts},\"crc32\":\"{crc32:08x}\"}}\n")
         );
+    }
+
+    // guarantee: lossless-export
+    #[test]
+    fn a_lifetime_is_one_more_member() {
+        let row =
+            Row::value(1, "k".to_owned(), b"true".to_vec(), Some(Duration::from_millis(29_500)));
+        let mut writer = Writer::begin(Vec::new(), Audience::Program, &head()).unwrap();
+        writer.row(row.clone()).unwrap();
+        let file = String::from_utf8(writer.end().unwrap().0).unwrap();
+        let line =
+            r#"{"kind":"state","object_id":"1","key":"k","value":"true","remaining_ms":"29500"}"#;
+        assert_eq!(file.lines().nth(1), Some(line));
+        assert_eq!(read(file.as_bytes()), Ok(vec![row]));
     }
 
     // guarantee: lossless-export, checked-input

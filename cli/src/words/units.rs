@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 
 /// Parses a duration from the command line.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wanted = "write a number and a unit: 500ms, 0.5s, 2m or 1h30m";
+    let wanted = "write a number and a unit: 500ms, 0.5s, 2m, 1h30m or 30d";
     holdfast_node::words::parse_duration(text).ok_or_else(|| wanted.to_owned())
 }
 
@@ -33,7 +33,13 @@ pub(crate) fn measured(duration: Duration) -> String {
 
 /// Formats a wall-clock time in the local time zone. Includes the date unless the date is today.
 pub(crate) fn clock_time(unix_ms: u64) -> String {
-    clock_time_at(unix_ms, Timestamp::now(), TimeZone::system())
+    let in_zone = |zone| clock_time_at(unix_ms, Timestamp::now(), zone);
+    match TimeZone::try_system() {
+        Ok(zone) => in_zone(zone),
+        // A machine without a zone is in UTC. But `TZ` asks for another zone, so say that this is not it.
+        Err(_) if std::env::var_os("TZ").is_some() => format!("{} UTC", in_zone(TimeZone::UTC)),
+        Err(_) => in_zone(TimeZone::UTC),
+    }
 }
 
 fn clock_time_at(unix_ms: u64, now: Timestamp, zone: TimeZone) -> String {

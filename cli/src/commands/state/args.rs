@@ -1,10 +1,12 @@
 //! The flags of `holdfast state`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::exclusive::ExclusiveArgs;
+use super::limits::parse_lifetime;
 use super::value::Newline;
 use crate::cluster::{CallArgs, ReadArgs};
 use crate::commands::fence::FenceArgs;
@@ -44,6 +46,9 @@ pub(crate) enum StateVerb {
         /// Write only if the value has this revision; 0 means that it must not exist
         #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
+        /// Delete the value after this time, such as 10s or 30d; without this flag, it stays even if it had a lifetime
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expire: Option<Duration>,
         #[command(flatten)]
         fence: FenceArgs,
         /// Store any bytes, without checking that they are JSON
@@ -63,6 +68,9 @@ pub(crate) enum StateVerb {
         value: Option<String>,
         #[command(flatten)]
         exclusive: ExclusiveArgs,
+        /// If this creates the value, delete it after this time, such as 10s or 30d
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expire: Option<Duration>,
         #[command(flatten)]
         fence: FenceArgs,
         /// Store any bytes, without checking that they are JSON
@@ -80,6 +88,9 @@ pub(crate) enum StateVerb {
         /// The amount to add; may be negative
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         number: i64,
+        /// If this creates the value, delete it after this time, such as 10s or 30d
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expire: Option<Duration>,
         #[command(flatten)]
         fence: FenceArgs,
     },
@@ -94,16 +105,31 @@ pub(crate) enum StateVerb {
         text: String,
         #[command(flatten)]
         newline: Newline,
+        /// If this creates the value, delete it after this time, such as 10s or 30d
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expire: Option<Duration>,
         #[command(flatten)]
         fence: FenceArgs,
     },
-    /// Delete a value; exit 1 if it does not exist
+    /// Delete a value; exit 1 if it does not exist or --if-revision does not match
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Del {
         /// The state object, as name or class/name
         object: ObjectName,
         /// Key within the state object
         key: String,
+        /// Delete only if the value has this revision
+        #[arg(long, value_name = "N")]
+        if_revision: Option<u64>,
+        #[command(flatten)]
+        fence: FenceArgs,
+    },
+    /// Compare, write and delete several values in one commit; exit 1 if an expectation fails
+    #[command(after_help = TXN_HELP)]
+    Txn {
+        /// The steps, one per argument; if omitted or -, reads one step per line from stdin
+        #[arg(value_name = "STEP")]
+        steps: Vec<String>,
         #[command(flatten)]
         fence: FenceArgs,
     },
@@ -166,7 +192,7 @@ pub(crate) enum StateVerb {
         /// Import this Buildbot database instead; a URL like db_url in master.cfg
         #[arg(long, value_name = "URL")]
         from_buildbot_sql: Option<String>,
-        /// Match state objects by name and class, and replace values that differ; deletes nothing
+        /// Match state objects by name and class, and replace values that differ or have a lifetime; deletes nothing
         #[arg(long, conflicts_with = "from_buildbot_sql")]
         overwrite: bool,
         /// List the values that would be written, and write nothing
@@ -180,6 +206,9 @@ pub(crate) enum StateVerb {
     List {
         /// The state object, as name or class/name; lists all objects if omitted
         object: Option<ObjectName>,
+        /// Only keys with this prefix
+        #[arg(long, requires = "object", allow_hyphen_values = true)]
+        prefix: Option<String>,
         #[command(flatten)]
         from: SourceArgs,
     },
@@ -194,6 +223,18 @@ pub(crate) struct SourceArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "local")]
     pub(crate) from_backup: Option<PathBuf>,
 }
+
+const TXN_HELP: &str = "\
+Steps:
+  expect OBJECT KEY REVISION         the value must have this revision
+  expect OBJECT KEY absent           the value must not exist
+  put OBJECT KEY JSON                write the value, and create a missing object
+  put OBJECT KEY JSON --expire 30d   the same, with a lifetime
+  del OBJECT KEY                     delete the value, if it exists
+
+A commit has 1 to 256 steps. Its expectations see the state before it. Quote an object or a key that has blanks. \
+Empty lines and lines that begin with # are ignored. Example:
+  holdfast state txn \"expect jobs todo/7 412\" \"del jobs todo/7\" 'put jobs done/7 \"ok\"'";
 
 const FOLLOW_HELP: &str = "\
 Prints one batch for each revision, as one line with -o jsonl. Store its cursor after handling it. \

@@ -29,6 +29,9 @@ struct Written {
     written: u64,
     /// Number of change sources that were exported without their group, because Buildbot has no groups.
     ungrouped: u64,
+    /// Number of values that were exported without their lifetime. A package that omits it refuses such values.
+    #[serde(default)]
+    unexpiring: u64,
 }
 
 /// Copies all rows from the Buildbot database at `url` into the cluster.
@@ -64,11 +67,16 @@ pub(super) async fn export(
     let mut python = Python::new(&[&["write", url], overwrite].concat());
     python.command.stdin(file);
     let ended = python.run(output, "writing the database").await?;
-    let Written { written, ungrouped } = serde_json::from_slice(&ended.stdout)
+    let Written { written, ungrouped, unexpiring } = serde_json::from_slice(&ended.stdout)
         .map_err(|error| Failure::bug(format!("the package answered something else: {error}")))?;
     if ungrouped > 0 {
         output.note(&format!(
             "{ungrouped} change sources are in groups, which a Buildbot database cannot store"
+        ));
+    }
+    if unexpiring > 0 {
+        output.note(&format!(
+            "{unexpiring} values have a lifetime, which a Buildbot database cannot store; they stay there until they are deleted"
         ));
     }
     let there = counts.total() - written;
@@ -79,6 +87,7 @@ pub(super) async fn export(
             "rows": counts.total().to_string(),
             "written": written.to_string(),
             "ungrouped": ungrouped.to_string(),
+            "unexpiring": unexpiring.to_string(),
             "revision": revision.to_string(),
         })
     });

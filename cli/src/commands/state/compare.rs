@@ -4,21 +4,23 @@
 //!
 //! Invariants:
 //! - Nothing is deleted, and masters and change sources are never written.
-//! - Values that are equal are not written, so the command can be repeated.
+//! - Equal values without a lifetime are not written. A lifetime is always written, because remaining times never
+//!   match; that keeps an equal value's revision. So the command can be repeated.
 //! - A missing object gets the file's id only if the file is an export of this cluster and this namespace.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::BufReader;
 use std::path::Path;
+use std::time::Duration;
 
 use holdfast_client::{Error, Reason, Row, Written};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::limits::Line;
-use super::old_ids;
+use super::limits::{LIFETIME_MIN, Line};
 use super::source::{Source, is_being_removed};
 use super::transfer::{self, damaged, mistyped};
+use super::{lasting, old_ids};
 use crate::cluster::Connection;
 use crate::files::export_file::{Head, Reader};
 use crate::files::lines::{Bad, Lines};
@@ -72,6 +74,7 @@ struct Object {
 struct Wanted {
     line: u64,
     bytes: Vec<u8>,
+    remaining: Option<Duration>,
     /// `None` if the cluster has this value already.
     action: Option<Action>,
 }
@@ -129,7 +132,7 @@ pub(super) async fn import(
             .help("nothing was imported; holdfast namespace list shows what is left")
             .field("reason", Reason::BeingRemoved));
     }
-    plan.compare(&Source::cluster(connection, false)).await?;
+    plan.compare(&Source::cluster(connection, false), mode).await?;
     if let Some((line, why)) = plan.conflict.as_ref().filter(|_| !mode.overwrite) {
         let what = format!("line {line} of {name} contradicts what is in the cluster");
         let help =
@@ -139,7 +142,9 @@ pub(super) async fn import(
             .help(help)
             .field("line", line));
     }
-    if !mode.dry_run {
+    if mode.dry_run {
+        connection.call(connection.client.check_fences()).await?;
+    } else {
         plan.write(connection, output)
             .await
             .map_err(|failure| failure.and_help(transfer::GO_ON))?;
@@ -159,7 +164,7 @@ impl Plan {
         while let Some(value) = value_file::next(&mut lines)? {
             self.note_limits(Line { file: name, number: value.line }.check_value(&value));
             let place = self.place_of(value.object);
-            self.want(place, value.key, value.line, value.json.into_bytes())?;
+            self.want(place, value.key, value.line, value.json.into_bytes(), None)?;
         }
         Ok(())
     }
@@ -182,6 +187,7 @@ impl Plan {
             if let Some(identity) = Identity::of(&row) {
                 self.identities.extend(identity.keys().map(|key| (key, (line, identity.clone()))));
             }
+            let remaining = row.remaining();
             match row {
                 Row::Master { .. } | Row::ChangeSource { .. } => {}
                 Row::Object { id, name, class_name } => {
@@ -189,10 +195,12 @@ impl Plan {
                     self.objects[place].exported_id = Some(id);
                     places.insert(id, place);
                 }
-                Row::Value { object, name, bytes } => {
+                Row::Value { object, name, bytes }
+                | Row::ExpiringValue { object, name, bytes, .. } => {
                     let unknown =
                         || Bad { line, what: format!("no earlier line has the object {object}") };
-                    self.want(*places.get(&object).ok_or_else(unknown)?, name, line, bytes)?;
+                    let place = *places.get(&object).ok_or_else(unknown)?;
+                    self.want(place, name, line, bytes, remaining)?;
                 }
             }
         }
@@ -211,17 +219,29 @@ impl Plan {
         })
     }
 
-    fn want(&mut self, place: usize, key: String, line: u64, bytes: Vec<u8>) -> Result<(), Bad> {
+    fn want(
+        &mut self,
+        place: usize,
+        key: String,
+        line: u64,
+        bytes: Vec<u8>,
+        remaining: Option<Duration>,
+    ) -> Result<(), Bad> {
         let values = &mut self.objects[place].values;
         if let Some(earlier) = values.get(&key).filter(|earlier| earlier.bytes != bytes) {
             return Err(transfer::repeated_key(line, earlier.line));
         }
-        values.entry(key).or_insert(Wanted { line, bytes, action: Some(Action::Create) });
+        values.entry(key).or_insert(Wanted {
+            line,
+            bytes,
+            remaining,
+            action: Some(Action::Create),
+        });
         Ok(())
     }
 
     /// Sets the id of each object and the action of each value, and finds the first conflict.
-    async fn compare(&mut self, cluster: &Source) -> Outcome<()> {
+    async fn compare(&mut self, cluster: &Source, mode: Mode) -> Outcome<()> {
         let ((here, mut rows), mut places) = (cluster.rows().await?, HashMap::new());
         let is_here =
             |from: &Head| from.cluster_id == here.cluster_id && from.namespace == here.namespace;
@@ -232,6 +252,7 @@ impl Plan {
                 if let Some(found) = Identity::of(&row) {
                     self.compare_identity(&found);
                 }
+                let remaining = row.remaining();
                 match row {
                     Row::Master { .. } | Row::ChangeSource { .. } => {}
                     Row::Object { id, name, class_name } => {
@@ -239,9 +260,10 @@ impl Plan {
                         places.extend(place.map(|place| (id, *place)));
                         taken.insert(id);
                     }
-                    Row::Value { object, name, bytes } => {
+                    Row::Value { object, name, bytes }
+                    | Row::ExpiringValue { object, name, bytes, .. } => {
                         if let Some(place) = places.get(&object) {
-                            self.compare_value(*place, &name, &bytes);
+                            self.compare_value(*place, &name, (&bytes, remaining), mode);
                         }
                     }
                 }
@@ -266,10 +288,17 @@ impl Plan {
         }
     }
 
-    fn compare_value(&mut self, place: usize, key: &str, found: &[u8]) {
+    fn compare_value(
+        &mut self,
+        place: usize,
+        key: &str,
+        (found, remaining): (&[u8], Option<Duration>),
+        mode: Mode,
+    ) {
         let Object { name: object, values, .. } = &mut self.objects[place];
         let Some(wanted) = values.get_mut(key) else { return };
-        wanted.action = (wanted.bytes != found).then_some(Action::Replace);
+        let sets_lifetime = mode.overwrite && wanted.remaining.or(remaining).is_some();
+        wanted.action = (sets_lifetime || wanted.bytes != found).then_some(Action::Replace);
         if wanted.action.is_some() {
             let conflict =
                 (wanted.line, format!("the cluster has another value for {key} of {object}"));
@@ -297,6 +326,7 @@ impl Plan {
             for (key, wanted) in values.iter_mut().filter(|(_, wanted)| wanted.action.is_some()) {
                 wait_until_fewer(WRITES_MAX, &mut writes, connection).await?;
                 let (state, key, line) = (connection.client.state(), key.clone(), wanted.line);
+                let state = lasting(state, wanted.remaining.map(|time| time.max(LIFETIME_MIN)));
                 let bytes = std::mem::take(&mut wanted.bytes);
                 writes.spawn(async move { (line, state.set(id, &key, bytes).await) });
             }
@@ -387,7 +417,7 @@ impl Identity {
             Row::Master { id, name, .. } => ("master", id, "", name, None),
             Row::ChangeSource { id, name, group } => ("change source", id, "", name, group.clone()),
             Row::Object { id, name, class_name } => ("object", id, class_name.as_str(), name, None),
-            Row::Value { .. } => return None,
+            Row::Value { .. } | Row::ExpiringValue { .. } => return None,
         };
         Some(Identity { kind, id: *id, class: class.to_owned(), name: name.clone(), group })
     }

@@ -1,13 +1,27 @@
-//! The cluster's limits on the rows of an import. They are checked first, so that no import stops halfway for them.
+//! The cluster's limits on lifetimes, and on the rows of an import. They are checked first, so that no command stops
+//! halfway for them.
+
+use std::time::Duration;
 
 use holdfast_client::{Reason, Row};
 
 use super::value::VALUE_BYTES_MAX;
 use crate::files::value_file;
 use crate::output::{Code, Failure, Outcome};
+use crate::words::parse_duration;
 
 const NAME_BYTES_MAX: usize = 1024;
 const IMPORT_ID_MAX: i64 = 1 << 53;
+pub(super) const LIFETIME_MIN: Duration = Duration::from_secs(1);
+/// Ten years with their leap days.
+const LIFETIME_MAX: Duration = Duration::from_hours(3_653 * 24);
+
+/// Parses the value of `--expire`.
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = parse_duration(text)?;
+    let is_allowed = (LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime);
+    is_allowed.then_some(lifetime).ok_or_else(|| "a lifetime is 1s to 3653d (ten years)".to_owned())
+}
 
 /// A line of a file to import.
 #[derive(Clone, Copy)]
@@ -22,7 +36,8 @@ impl Line<'_> {
         let (Row::Master { id, .. }
         | Row::ChangeSource { id, .. }
         | Row::Object { id, .. }
-        | Row::Value { object: id, .. }) = row;
+        | Row::Value { object: id, .. }
+        | Row::ExpiringValue { object: id, .. }) = row;
         if !(1..=IMPORT_ID_MAX).contains(id) {
             let reason = if *id > 0 { Reason::OutOfBounds } else { Reason::BadId };
             return Err(
@@ -32,7 +47,7 @@ impl Line<'_> {
         self.check_texts(row)
     }
 
-    /// Checks the names and the value of a row.
+    /// Checks the names, the value and the remaining time of a row.
     pub(super) fn check_texts(self, row: &Row) -> Outcome<()> {
         match row {
             Row::Master { name, .. } => self.check_name("name", name),
@@ -41,7 +56,12 @@ impl Line<'_> {
                 group.iter().try_for_each(|group| self.check_name("group", group))
             }
             Row::Object { name, class_name, .. } => self.check_object(name, class_name),
-            Row::Value { name, bytes, .. } => self.check_item(name, bytes.len()),
+            Row::ExpiringValue { remaining, .. } if *remaining > LIFETIME_MAX => {
+                Err(self.refuse(Reason::OutOfBounds, "the remaining time is above ten years"))
+            }
+            Row::Value { name, bytes, .. } | Row::ExpiringValue { name, bytes, .. } => {
+                self.check_item(name, bytes.len())
+            }
         }
     }
 

@@ -9,9 +9,11 @@ mod limits;
 mod old_ids;
 mod source;
 mod transfer;
+mod txn;
 pub(super) mod value;
 
 use std::path::Path;
+use std::time::Duration;
 
 use holdfast_client::{Created, State, Written};
 use holdfast_node::schema;
@@ -22,7 +24,7 @@ use super::{remove, stray, watch};
 use crate::cluster::{CallArgs, Connection};
 use crate::output::long_list::LongList;
 use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
-use crate::words::ObjectName;
+use crate::words::{ObjectName, millis};
 use exclusive::{Exclusive, ExclusiveArgs};
 use source::Source;
 use value::{Newline, read_unchecked, read_value, shown};
@@ -35,6 +37,7 @@ struct ObjectKey<'a> {
     object: &'a ObjectName,
     key: &'a str,
     fence: &'a FenceArgs,
+    expire: Option<Duration>,
     output: Output,
 }
 
@@ -64,8 +67,8 @@ async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit
         buildbot_sql::export(source, url, *overwrite, output).await
     } else if let StateVerb::Export { file, object, .. } = verb {
         transfer::export(source, object.as_ref(), file.as_deref(), output).await
-    } else if let StateVerb::List { object: Some(object), .. } = verb {
-        list(source, object, output).await
+    } else if let StateVerb::List { object: Some(object), prefix, .. } = verb {
+        list(source, object, prefix.as_deref().unwrap_or_default(), output).await
     } else {
         list_objects(source, output).await
     }
@@ -73,26 +76,32 @@ async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit
 
 async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) -> Outcome<Exit> {
     let verb = &args.verb;
-    let key_of = |object, key, fence| ObjectKey { connection, object, key, fence, output };
+    let key_of =
+        |object, key, fence, &expire| ObjectKey { connection, object, key, fence, expire, output };
     match verb {
         StateVerb::Get { from, .. }
         | StateVerb::List { from, .. }
         | StateVerb::Export { from, .. } => {
             read(&Source::cluster(connection, from.read.local), verb, output).await
         }
-        StateVerb::Set { object, key, value, if_revision, fence, raw, newline } => {
-            key_of(object, key, fence).set(read_value(value, *raw, *newline)?, *if_revision).await
+        StateVerb::Set { object, key, value, if_revision, expire, fence, raw, newline } => {
+            let value = read_value(value, *raw, *newline)?;
+            key_of(object, key, fence, expire).set(value, *if_revision).await
         }
-        StateVerb::Create { object, key, value, exclusive, fence, raw, newline } => {
-            key_of(object, key, fence).create(value.as_deref(), exclusive, *raw, *newline).await
+        StateVerb::Create { object, key, value, exclusive, expire, fence, raw, newline } => {
+            let key = key_of(object, key, fence, expire);
+            key.create(value.as_deref(), exclusive, *raw, *newline).await
         }
-        StateVerb::Add { object, key, number, fence } => {
-            key_of(object, key, fence).add(*number).await
+        StateVerb::Add { object, key, number, expire, fence } => {
+            key_of(object, key, fence, expire).add(*number).await
         }
-        StateVerb::Append { object, key, text, fence, newline } => {
-            key_of(object, key, fence).append(read_unchecked(text, false, *newline)?).await
+        StateVerb::Append { object, key, text, expire, fence, newline } => {
+            key_of(object, key, fence, expire).append(read_unchecked(text, false, *newline)?).await
         }
-        StateVerb::Del { object, key, fence } => key_of(object, key, fence).delete().await,
+        StateVerb::Del { object, key, if_revision, fence } => {
+            key_of(object, key, fence, &None).delete(*if_revision).await
+        }
+        StateVerb::Txn { steps, fence } => txn::run(connection, fence, steps, output).await,
         StateVerb::Follow { object, after, empty_batches } => {
             let options = follow::Options { after: after.as_deref(), wants_empty: *empty_batches };
             follow::run(connection, object, options, output).await
@@ -204,10 +213,22 @@ impl ObjectKey<'_> {
         Ok(Exit::Done)
     }
 
-    async fn delete(&self) -> Outcome<Exit> {
+    async fn delete(&self, if_revision: Option<u64>) -> Outcome<Exit> {
         let state = self.fence.state(self.connection).await?;
         let id = Source::cluster(self.connection, false).existing(self.object).await?;
-        if !self.connection.call(state.delete(id, self.key)).await? {
+        let (is_deleted, kept) = match if_revision {
+            None => (self.connection.call(state.delete(id, self.key)).await?, 0),
+            Some(at) => {
+                let outcome = self.connection.call(state.delete_if(id, self.key, at)).await?;
+                (outcome.deleted, outcome.mod_revision)
+            }
+        };
+        if kept > 0 {
+            let json = json!({ "deleted": false, "mod_revision": kept.to_string() });
+            self.answer(&format!("lost  revision {kept}"), schema::STATE_DEL, json);
+            return Ok(Exit::No);
+        }
+        if !is_deleted {
             return Err(absent(self.object, self.key));
         }
         let json = shared(self.object).deleted(self.key);
@@ -215,13 +236,14 @@ impl ObjectKey<'_> {
         Ok(Exit::Done)
     }
 
-    /// Returns the API of object state under the fence, and the id of the object. Creates a missing object.
+    /// Returns the API of object state with the fence and the lifetime, and the id of the object. Creates a missing
+    /// object.
     async fn writable(&self) -> Outcome<(State, i64)> {
         stray::check_value(self.connection, self.object, self.key).await?;
         let (state, ObjectName { name, class }) =
             (self.fence.state(self.connection).await?, self.object);
         let id = self.connection.call(state.get_object_id(name, class)).await?;
-        Ok((state, id))
+        Ok((lasting(state, self.expire), id))
     }
 
     /// Prints the answer to a write. The JSON form also names the object and the key.
@@ -230,6 +252,11 @@ impl ObjectKey<'_> {
         json["key"] = json!(self.key);
         self.output.answer_verbatim(text, || with_schema(schema, json));
     }
+}
+
+/// Returns a view of `state` whose writes have this lifetime, if there is one.
+fn lasting(state: State, lifetime: Option<Duration>) -> State {
+    lifetime.map(|lifetime| state.with_expire(lifetime)).unwrap_or(state)
 }
 
 fn absent(object: &ObjectName, key: &str) -> Failure {
@@ -246,15 +273,16 @@ async fn get(
     let (_, value) = source.by_name(object, |id| source.value(id, key)).await?;
     let value = value.ok_or_else(|| absent(object, key))?;
     newline.answer(output, &value.bytes, || {
-        let mut row = shared(object).item(key, &value.bytes, value.mod_revision, None);
+        let mut row =
+            shared(object).item(key, &value.bytes, value.mod_revision, value.remaining.map(millis));
         row["revision"] = json!(value.revision.to_string());
         with_schema(schema::STATE, row)
     });
     Ok(Exit::Done)
 }
 
-async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<Exit> {
-    let (id, mut page) = source.by_name(object, |id| source.values(id, "")).await?;
+async fn list(source: &Source, object: &ObjectName, prefix: &str, output: Output) -> Outcome<Exit> {
+    let (id, mut page) = source.by_name(object, |id| source.values(id, prefix, "")).await?;
     let header = &["KEY", "REVISION", "VALUE"];
     let mut list =
         LongList::new(output, (schema::STATE, "items"), header, Some(page.revision)).withheld();
@@ -262,11 +290,18 @@ async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<E
         for it in &page.items {
             list.push(
                 || [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)],
-                || shared(object).item(&it.name, &it.bytes, it.mod_revision, None),
+                || {
+                    shared(object).item(
+                        &it.name,
+                        &it.bytes,
+                        it.mod_revision,
+                        it.remaining.map(millis),
+                    )
+                },
             );
         }
         let Some(last) = page.items.last().filter(|_| page.more) else { break };
-        page = source.values(id, &last.name).await?;
+        page = source.values(id, prefix, &last.name).await?;
     }
     list.finish();
     Ok(Exit::Done)

@@ -1,6 +1,7 @@
 //! Where `holdfast state get`, `list` and `export` read: a cluster, or a backup file.
 
 use std::path::Path;
+use std::time::Duration;
 
 use holdfast_client::{Export, Object, Page, Reason, Row, StateItem, Value};
 use holdfast_node::recovery::Contents;
@@ -101,17 +102,28 @@ impl Source {
                 bytes: found.value.to_vec(),
                 mod_revision: found.mod_revision,
                 revision: contents.head.revision,
+                remaining: found.remaining_ms.map(Duration::from_millis),
             })),
         }
     }
 
-    /// One page of the values after a key. A backup is in memory, and has only one page.
-    pub(super) async fn values(&self, object: i64, after: &str) -> Outcome<Page<StateItem>> {
+    /// One page of the values with a prefix, after a key. A backup is in memory, and has only one page.
+    pub(super) async fn values(
+        &self,
+        object: i64,
+        prefix: &str,
+        after: &str,
+    ) -> Outcome<Page<StateItem>> {
         match self {
             Source::Cluster(connection) => {
-                connection.call(connection.client.state().list_page(object, after, 0)).await
+                let state = connection.client.state();
+                connection.call(state.list_prefix_page(object, prefix, after, 0)).await
             }
-            Source::Backup(contents) => Ok(only_page(contents, values_of(contents, object)?)),
+            Source::Backup(contents) => {
+                let mut items = values_of(contents, object)?;
+                items.retain(|item| item.name.starts_with(prefix));
+                Ok(only_page(contents, items))
+            }
         }
     }
 
@@ -170,8 +182,7 @@ impl Rows<'_> {
             Rows::Backup(contents, _, objects) => {
                 let Some(Object { id, name, class_name }) = objects.next() else { return Ok(None) };
                 let values = values_of(contents, id)?.into_iter();
-                let values =
-                    values.map(|it| Row::Value { object: id, name: it.name, bytes: it.bytes });
+                let values = values.map(|it| Row::value(id, it.name, it.bytes, it.remaining));
                 Ok(Some([Row::Object { id, name, class_name }].into_iter().chain(values).collect()))
             }
         }
@@ -199,6 +210,7 @@ fn values_of(contents: &Contents, object: i64) -> Outcome<Vec<StateItem>> {
         name: it.name,
         bytes: it.value.to_vec(),
         mod_revision: it.mod_revision,
+        remaining: it.remaining_ms.map(Duration::from_millis),
     });
     Ok(values.collect())
 }

@@ -77,7 +77,9 @@ async fn download(
 ) -> Outcome<(Counts, u64)> {
     let is_wanted = |row: &Row| match row {
         Row::Master { .. } | Row::ChangeSource { .. } => only.is_none(),
-        Row::Object { id, .. } | Row::Value { object: id, .. } => only.is_none_or(|it| it == *id),
+        Row::Object { id, .. }
+        | Row::Value { object: id, .. }
+        | Row::ExpiringValue { object: id, .. } => only.is_none_or(|it| it == *id),
     };
     let (head, mut rows) = source.rows().await?;
     let mut next = rows.next().await?;
@@ -348,6 +350,8 @@ fn row_bytes(row: &Row) -> usize {
                 name.len() + group.as_ref().map_or(0, String::len)
             }
             Row::Object { name, class_name, .. } => name.len() + class_name.len(),
-            Row::Value { name, bytes, .. } => name.len() + bytes.len(),
+            Row::Value { name, bytes, .. } | Row::ExpiringValue { name, bytes, .. } => {
+                name.len() + bytes.len()
+            }
         }
 }

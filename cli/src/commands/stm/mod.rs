@@ -16,10 +16,10 @@ use holdfast_client::{WatchFilter, WatchOptions};
 use serde_json::{Value, json};
 
 use super::fence::FenceArgs;
+use super::script::read as read_script;
 use super::state::value::{Newline, check_json, read_unchecked, shown};
 use super::{stray, watch};
 use crate::cluster::Connection;
-use crate::files::Input;
 use crate::output::long_list::LongList;
 use crate::output::{
     Code, Exit, Failure, Format, LineBuffer, Outcome, Output, bytes_json, bytes_text, with_schema,
@@ -29,9 +29,6 @@ use key::bad_key;
 use script::plan;
 
 pub(crate) use args::{StmArgs, StmVerb};
-
-/// Maximum size of an `stm txn` script, in bytes. Fits the largest commit: 2 × 4,096 keys of 1 KiB and 8 MiB of values.
-const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 
 /// Runs `holdfast stm …`.
 pub(crate) async fn run(args: &StmArgs, output: Output) -> Outcome<Exit> {
@@ -254,10 +251,7 @@ async fn transact(
     steps: &[String],
     output: Output,
 ) -> Outcome<Exit> {
-    let plan = match steps.is_empty() || steps == ["-"] {
-        true => plan(Input::stdin()?.text(SCRIPT_BYTES_MAX)?.lines())?,
-        false => plan(steps.iter().map(String::as_str))?,
-    };
+    let plan = plan(read_script(steps)?.iter().map(String::as_str))?;
     let committed = commit(connection, fence, plan).await?;
     output.answer_lines(txn_text(&committed).lines(), || txn_json(&committed));
     Ok(if committed.is_ok() { Exit::Done } else { Exit::No })

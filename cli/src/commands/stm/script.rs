@@ -1,81 +1,36 @@
-//! Parses the script of `holdfast stm txn`. Each step of a script is one `expect`, `put` or `del`.
+//! Converts the script of `holdfast stm txn` to a plan.
 
-use holdfast_client::stm::{Codec, Content, Plan};
+use holdfast_client::stm::{Codec, Content, Key, Plan};
 
 use super::key::{bad_key, split_key};
+use crate::commands::script::{Action, Grammar};
 use crate::commands::state::value::check_json;
-use crate::output::{Code, Failure, Outcome};
+use crate::output::Outcome;
 
-/// Maximum number of characters that an error message quotes from a bad step.
-const QUOTED_MAX: usize = 200;
-const STEPS: &str = "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY";
+const GRAMMAR: Grammar<Key> = Grammar {
+    steps: "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY",
+    number: "version",
+    split_key: |text| split_key(text).map_err(bad_key),
+};
 
 /// Converts the steps of a script to the comparisons and writes of one transaction.
 pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
-    let mut plan = Plan::new();
-    for (number, step) in (1..).zip(steps.map(without_comments)) {
-        if step.is_empty() {
-            continue;
+    let steps = GRAMMAR.parse(steps, |key, action| {
+        if let Action::Put(value) = action {
+            let instead = "bytes are written one by one: holdfast stm put --codec bytes";
+            check_json(value.as_bytes(), instead)?;
         }
-        plan = add_step(plan, step).map_err(|failure| {
-            let what = format!("step {number} of the transaction: {}", failure.what);
-            Failure { what, ..failure }
-        })?;
-    }
-    if plan == Plan::new() {
-        return Err(Failure::new(Code::Usage, "the transaction has no steps")
-            .cause("its input is empty, or has only comments")
-            .help(STEPS));
-    }
-    Ok(plan)
-}
-
-/// Strips the leading `#` comments from a step. Each comment ends at a line break, even inside one shell argument.
-fn without_comments(step: &str) -> &str {
-    let mut step = step.trim();
-    while step.starts_with('#') {
-        step = step.split_once(['\n', '\r']).map_or("", |(_, rest)| rest.trim_start());
-    }
-    step
-}
-
-fn add_step(plan: Plan, step: &str) -> Outcome<Plan> {
-    let Some((verb, rest)) = step.split_once(char::is_whitespace) else {
-        return Err(bad_step("a step is a verb and a key", step));
-    };
-    let (key, rest) = split_key(rest.trim_start()).map_err(bad_key)?;
-    let rest = rest.trim();
-    match (verb, rest) {
-        ("expect", "absent") => Ok(plan.expect_version(key, 0)),
-        ("expect", version) => match version.parse() {
-            Ok(version) => Ok(plan.expect_version(key, version)),
-            Err(_) => Err(bad_step("a version is a number, or absent", version)),
-        },
-        ("put" | "set", value) => {
-            check_json(
-                value.as_bytes(),
-                "bytes are written one by one: holdfast stm put --codec bytes",
-            )?;
-            Ok(plan.put(key, Content::new(Codec::Json, value.as_bytes())))
-        }
-        ("del" | "rm" | "delete" | "remove", "") => Ok(plan.delete(key)),
-        ("del" | "rm" | "delete" | "remove", more) => {
-            Err(bad_step("nothing comes behind the key", more))
-        }
-        (verb, _) => Err(bad_step("a step is expect, put or del", verb)),
-    }
-}
-
-fn bad_step(what: &str, found: &str) -> Failure {
-    let found: String = found.chars().take(QUOTED_MAX).collect();
-    Failure::new(Code::Usage, format!("{what}, and not {found:?}")).help(STEPS)
+        Ok((key, action))
+    })?;
+    Ok(steps.into_iter().fold(Plan::new(), |plan, (key, action)| match action {
+        Action::Expect(version) => plan.expect_version(key, version),
+        Action::Put(value) => plan.put(key, Content::new(Codec::Json, value.as_bytes())),
+        Action::Delete => plan.delete(key),
+    }))
 }
 
 #[cfg(test)]
 mod tests {
-
-    use holdfast_client::stm::Key;
-
     use super::*;
     use crate::output::Exit;
 

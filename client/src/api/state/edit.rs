@@ -82,6 +82,7 @@ impl State {
             object_id: object,
             name: name.to_owned(),
             edit: Some(edit),
+            expire_ms: self.expire_ms()?,
             ..Default::default()
         };
         self.client.write(request).await

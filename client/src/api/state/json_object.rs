@@ -4,6 +4,7 @@
 //! refused.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::Reason;
@@ -11,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Code;
 
-use super::{State, Value, Written, finite};
+use super::{Created, Deleted, State, Value, Written, finite};
 use crate::base::{Error, locked};
 use crate::engine::ClusterId;
 
@@ -29,6 +30,18 @@ pub struct JsonObject {
     class_name: Arc<str>,
     /// A std lock, held only to copy or replace the id.
     known: Arc<Mutex<Option<Id>>>,
+}
+
+/// A value with its revision and its remaining time; see [`JsonObject::get_item`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JsonItem<T> {
+    /// The decoded value.
+    pub value: T,
+    /// The revision that wrote the value.
+    pub mod_revision: u64,
+    /// The time until the value expires; `None` if it has no [lifetime](State::with_expire).
+    pub remaining: Option<Duration>,
 }
 
 /// Why a call of a [`JsonObject`] failed.
@@ -63,7 +76,7 @@ struct Id {
 }
 
 impl State {
-    /// Returns the object that the command calls `class_name/name`, with this view's fence. Makes no call.
+    /// Returns the object that the command calls `class_name/name`, with this view's fence and lifetime. Makes no call.
     #[must_use]
     pub fn object(&self, name: &str, class_name: &str) -> JsonObject {
         let (name, class_name) = (name.into(), class_name.into());
@@ -72,13 +85,34 @@ impl State {
 }
 
 impl JsonObject {
+    /// Returns a view whose writes give values a lifetime; see [`State::with_expire`].
+    #[must_use]
+    pub fn with_expire(&self, lifetime: Duration) -> JsonObject {
+        JsonObject { state: self.state.with_expire(lifetime), ..self.clone() }
+    }
+
     /// Returns a value, or `None` if the key or the object does not exist. Null is a value: read it as an `Option`.
     ///
     /// # Errors
     /// [`JsonError::Decode`], and the errors of [`State::get`].
     #[doc(alias("getState", "thdGetState"))]
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, JsonError> {
-        self.read(key).await?.map(|(_, value)| decode(key, &value.bytes)).transpose()
+        Ok(self.get_item(key).await?.map(|item| item.value))
+    }
+
+    /// Like [`JsonObject::get`], but also returns the remaining time, and the revision that [`State::commit`] and
+    /// [`JsonObject::delete_if`] compare.
+    ///
+    /// # Errors
+    /// The errors of [`JsonObject::get`].
+    pub async fn get_item<T: DeserializeOwned>(
+        &self,
+        key: &str,
+    ) -> Result<Option<JsonItem<T>>, JsonError> {
+        let Some((_, Value { bytes, mod_revision, remaining, .. })) = self.read(key).await? else {
+            return Ok(None);
+        };
+        Ok(Some(JsonItem { value: decode(key, &bytes)?, mod_revision, remaining }))
     }
 
     /// Overwrites a value, unless a concurrent write comes first; see [`State::set`].
@@ -94,6 +128,17 @@ impl JsonObject {
         Ok(self.write(|state, object| async move { state.set(object, key, bytes).await }).await?)
     }
 
+    /// Writes a value only if the key has none, and says whether this call has created it.
+    ///
+    /// # Errors
+    /// The errors of [`JsonObject::set`].
+    pub async fn create<T>(&self, key: &str, value: &T) -> Result<Created, JsonError>
+    where
+        T: Serialize + ?Sized,
+    {
+        Ok(self.create_encoded(key, &encode(key, value)?).await?)
+    }
+
     /// Returns a value. If there is none, first writes the result of `create`. Racing callers all get the same value.
     ///
     /// # Errors
@@ -107,9 +152,16 @@ impl JsonObject {
         if let Some(found) = self.get(key).await? {
             return Ok(found);
         }
-        let bytes = &encode(key, &create())?[..];
-        let create = |state: State, object| async move { state.create(object, key, bytes).await };
-        decode(key, &self.write(create).await?.value)
+        let bytes = encode(key, &create())?;
+        decode(key, &self.create_encoded(key, &bytes).await?.value)
+    }
+
+    /// Adds to an integer, and returns the sum; see [`State::add`].
+    ///
+    /// # Errors
+    /// The errors of [`State::add`].
+    pub async fn add(&self, key: &str, number: i64) -> Result<i64, Error> {
+        self.write(|state, object| async move { state.add(object, key, number).await }).await
     }
 
     /// Stores and returns the result of `change`, which gets the current value. It runs again after a concurrent
@@ -145,14 +197,32 @@ impl JsonObject {
     /// # Errors
     /// The errors of [`State::delete`].
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
+        Ok(self.delete_with(key, None).await?.deleted)
+    }
+
+    /// Deletes a value only if its `mod_revision` equals `if_revision`.
+    ///
+    /// # Errors
+    /// The errors of [`State::delete_if`].
+    pub async fn delete_if(&self, key: &str, if_revision: u64) -> Result<Deleted, Error> {
+        self.delete_with(key, Some(if_revision)).await
+    }
+
+    async fn delete_with(&self, key: &str, if_revision: Option<u64>) -> Result<Deleted, Error> {
         let delete = |state: State, object| async move {
-            if state.delete(object, key).await? {
-                return Ok(Some(()));
+            let deleted = state.delete_with(object, key, if_revision).await?;
+            if deleted != Deleted::ABSENT {
+                return Ok(Some(deleted));
             }
             // Only a read tells whether the object is gone.
             state.get(object, key).await.map(|_| None)
         };
-        Ok(self.if_present(delete).await.map_err(Error::before_sending)?.is_some())
+        let found = self.if_present(delete).await.map_err(Error::before_sending)?;
+        Ok(found.map_or(Deleted::ABSENT, |(_, deleted)| deleted))
+    }
+
+    async fn create_encoded(&self, key: &str, bytes: &[u8]) -> Result<Created, Error> {
+        self.write(|state, object| async move { state.create(object, key, bytes).await }).await
     }
 
     async fn read(&self, key: &str) -> Result<Option<(Id, Value)>, Error> {
@@ -233,7 +303,7 @@ impl JsonObject {
     }
 }
 
-fn encode<T: Serialize + ?Sized>(key: &str, value: &T) -> Result<Vec<u8>, JsonError> {
+pub(super) fn encode<T: Serialize + ?Sized>(key: &str, value: &T) -> Result<Vec<u8>, JsonError> {
     finite::to_json(value).map_err(|cause| JsonError::Encode { key: key.to_owned(), cause })
 }
 

@@ -77,10 +77,18 @@ impl State {
     /// # Errors
     /// The common read errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist.
     pub async fn list(&self, object: i64) -> Result<Vec<StateItem>, Error> {
+        self.list_prefix(object, "").await
+    }
+
+    /// Like [`State::list`], for the keys that begin with `prefix`.
+    ///
+    /// # Errors
+    /// The same errors as [`State::list`]. A node that is too old for a prefix refuses it as `UPGRADE_PENDING`.
+    pub async fn list_prefix(&self, object: i64, prefix: &str) -> Result<Vec<StateItem>, Error> {
         let mut items: Vec<StateItem> = Vec::new();
         loop {
             let after = items.last().map_or("", |item| &item.name);
-            let page = self.list_page(object, after, 0).await?;
+            let page = self.list_prefix_page(object, prefix, after, 0).await?;
             let is_last = !page.more || page.items.is_empty();
             items.extend(page.items);
             if is_last {
@@ -100,12 +108,27 @@ impl State {
         after: &str,
         limit: u32,
     ) -> Result<Page<StateItem>, Error> {
+        self.list_prefix_page(object, "", after, limit).await
+    }
+
+    /// Like [`State::list_page`], for the keys that begin with `prefix`.
+    ///
+    /// # Errors
+    /// The same errors as [`State::list_prefix`].
+    pub async fn list_prefix_page(
+        &self,
+        object: i64,
+        prefix: &str,
+        after: &str,
+        limit: u32,
+    ) -> Result<Page<StateItem>, Error> {
         let request = proto::ListStateRequest {
             read: self.client.read_options(),
             namespace: self.namespace(),
             object_id: object,
             after_name: after.to_owned(),
             limit,
+            prefix: prefix.to_owned(),
         };
         let response = self.client.read(request).await?;
         Ok(Page {

@@ -6,9 +6,11 @@
 //! The cluster limits values to 1 MiB and names to 1 KiB. The transport would reject a very large value before a node
 //! could answer with an error that names the limit. So the client checks the value size too.
 
+pub(super) mod commit;
 mod edit;
 mod finite;
 pub(super) mod json_object;
+mod lifetime;
 pub(super) mod listing;
 pub(super) mod transfer;
 pub(super) mod turn_end;
@@ -37,6 +39,7 @@ const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 pub struct State {
     pub(crate) client: Client,
     pub(crate) turn_end: TurnEnd,
+    pub(crate) expire: Option<Duration>,
 }
 
 /// A value and the revision that wrote it.
@@ -48,6 +51,8 @@ pub struct Value {
     pub mod_revision: u64,
     /// The revision at which the key was read.
     pub revision: u64,
+    /// The time until the value expires; `None` if it has no [lifetime](State::with_expire).
+    pub remaining: Option<Duration>,
 }
 
 /// The result of a write that overwrites a value.
@@ -77,6 +82,20 @@ pub struct Created {
     pub revision: u64,
 }
 
+/// The result of a conditional delete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deleted {
+    /// Whether this call deleted a value.
+    pub deleted: bool,
+    /// The revision of the value that has stayed; 0 if the key has no value.
+    pub mod_revision: u64,
+}
+
+impl Deleted {
+    const ABSENT: Deleted = Deleted { deleted: false, mod_revision: 0 };
+}
+
 /// One key of an object, with its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateItem {
@@ -86,13 +105,15 @@ pub struct StateItem {
     pub bytes: Vec<u8>,
     /// The revision that wrote the value.
     pub mod_revision: u64,
+    /// The time until the value expires; `None` if it has no [lifetime](State::with_expire).
+    pub remaining: Option<Duration>,
 }
 
 impl Client {
     /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
-        State { client: self.clone(), turn_end: TurnEnd::default() }
+        State { client: self.clone(), turn_end: TurnEnd::default(), expire: None }
     }
 }
 
@@ -173,7 +194,7 @@ impl State {
         name: &str,
         bytes: impl Into<Vec<u8>>,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), None).await
+        self.send_set(self.set_request(object, name, bytes.into(), None)?).await
     }
 
     /// Overwrites a value only if the key's `mod_revision` equals `if_revision`; 0 means that the key must not exist.
@@ -187,7 +208,7 @@ impl State {
         bytes: impl Into<Vec<u8>>,
         if_revision: u64,
     ) -> Result<Written, Error> {
-        self.set_with(object, name, bytes.into(), Some(if_revision)).await
+        self.send_set(self.set_request(object, name, bytes.into(), Some(if_revision))?).await
     }
 
     /// Like [`State::set`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -244,9 +265,7 @@ impl State {
         create: impl FnOnce() -> B,
     ) -> Result<Created, Error> {
         match self.get(object, name).await? {
-            Some(Value { bytes: value, mod_revision, revision }) => {
-                Ok(Created { created: false, value, mod_revision, revision })
-            }
+            Some(found) => Ok(Created::lost_to(found)),
             None => self.create(object, name, create()).await,
         }
     }
@@ -289,7 +308,9 @@ impl State {
                 break;
             }
             let state = State { client: self.client.with_timeout(remaining), ..self.clone() };
-            let written = state.set_if(object, name, new, if_revision).await?;
+            let request = state.set_request(object, name, new, Some(if_revision))?;
+            let written =
+                state.send_set(proto::SetStateRequest { keep_lifetime: true, ..request }).await?;
             if written.written {
                 return Ok(written);
             }
@@ -309,7 +330,20 @@ impl State {
     /// # Errors
     /// The common write errors (see `Client`).
     pub async fn delete(&self, object: i64, name: &str) -> Result<bool, Error> {
-        self.delete_with(object, name).await
+        Ok(self.delete_with(object, name, None).await?.deleted)
+    }
+
+    /// Deletes a value only if its `mod_revision` equals `if_revision`.
+    ///
+    /// # Errors
+    /// The common write errors (see `Client`). Refused as `UPGRADE_PENDING` until all nodes support the condition.
+    pub async fn delete_if(
+        &self,
+        object: i64,
+        name: &str,
+        if_revision: u64,
+    ) -> Result<Deleted, Error> {
+        self.delete_with(object, name, Some(if_revision)).await
     }
 
     /// Like [`State::delete`], but takes effect only if the claim or lock named by `fence` is still held.
@@ -374,26 +408,30 @@ impl State {
             bytes: response.value,
             mod_revision: response.mod_revision,
             revision: response.header.map_or(0, |header| header.revision),
+            remaining: response.remaining_ms.map(Duration::from_millis),
         }))
     }
 
-    async fn set_with(
+    fn set_request(
         &self,
         object: i64,
         name: &str,
         bytes: Vec<u8>,
         if_revision: Option<u64>,
-    ) -> Result<Written, Error> {
+    ) -> Result<proto::SetStateRequest, Error> {
         check_size(&bytes)?;
-        let request = proto::SetStateRequest {
-            context: None,
+        Ok(proto::SetStateRequest {
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
             value: bytes,
             if_revision,
+            expire_ms: self.expire_ms()?,
             ..Default::default()
-        };
+        })
+    }
+
+    async fn send_set(&self, request: proto::SetStateRequest) -> Result<Written, Error> {
         let response = self.client.write(request).await?;
         let has_other_value = !response.written && response.found;
         Ok(Written {
@@ -414,38 +452,60 @@ impl State {
     ) -> Result<Created, Error> {
         check_size(&bytes)?;
         let request = proto::CreateStateRequest {
-            context: None,
             namespace: self.namespace(),
             object_id: object,
             name: name.to_owned(),
-            value: bytes.clone(),
+            value: bytes,
             token,
+            expire_ms: self.expire_ms()?,
+            ..Default::default()
+        };
+        loop {
+            let proto::CreateStateResponse { header, created, value, mod_revision } =
+                self.client.write(request.clone()).await?;
+            let revision = header.map_or(0, |header| header.revision);
+            if created {
+                return Ok(Created { created, value: request.value, mod_revision, revision });
+            }
+            if !value.is_empty() {
+                return Ok(Created { created, value, mod_revision, revision });
+            }
+            // A node reads a large winner again for its answer, and sends no bytes if that has expired meanwhile.
+            let reader = State { client: self.client.with_linearizable_reads(), ..self.clone() };
+            if let Some(found) = reader.get(object, name).await.map_err(Error::before_sending)? {
+                return Ok(Created::lost_to(found));
+            }
+        }
+    }
+
+    async fn delete_with(
+        &self,
+        object: i64,
+        name: &str,
+        if_revision: Option<u64>,
+    ) -> Result<Deleted, Error> {
+        let request = proto::DeleteStateRequest {
+            namespace: self.namespace(),
+            object_id: object,
+            name: name.to_owned(),
+            if_revision,
             ..Default::default()
         };
         let response = self.client.write(request).await?;
-        Ok(Created {
-            created: response.created,
-            value: if response.created { bytes } else { response.value },
-            mod_revision: response.mod_revision,
-            revision: response.header.map_or(0, |header| header.revision),
-        })
+        Ok(Deleted { deleted: response.deleted, mod_revision: response.mod_revision })
     }
+}
 
-    async fn delete_with(&self, object: i64, name: &str) -> Result<bool, Error> {
-        let request = proto::DeleteStateRequest {
-            context: None,
-            namespace: self.namespace(),
-            object_id: object,
-            name: name.to_owned(),
-            ..Default::default()
-        };
-        Ok(self.client.write(request).await?.deleted)
+impl Created {
+    fn lost_to(Value { bytes: value, mod_revision, revision, .. }: Value) -> Created {
+        Created { created: false, value, mod_revision, revision }
     }
 }
 
 impl From<proto::StateItem> for StateItem {
     fn from(item: proto::StateItem) -> StateItem {
-        StateItem { name: item.name, bytes: item.value, mod_revision: item.mod_revision }
+        let proto::StateItem { name, value: bytes, mod_revision, remaining_ms } = item;
+        StateItem { name, bytes, mod_revision, remaining: remaining_ms.map(Duration::from_millis) }
     }
 }
 
@@ -478,10 +538,8 @@ numbered! {
     KeepCreatingResponse {}
     AbandonCreatingRequest { object_id: Object }
     AbandonCreatingResponse {}
-    DeleteStateRequest { object_id: Object }
-    DeleteStateResponse {}
-    CommitStateRequest { ; fences }
-    CommitStateResponse {}
+    DeleteStateRequest { object_id: Object, if_revision: Revision }
+    DeleteStateResponse { mod_revision: Revision }
     EditStateRequest { object_id: Object }
     EditStateResponse { mod_revision: Revision }
     ListObjectsRequest { after_object_id: Object }

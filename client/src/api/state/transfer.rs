@@ -3,9 +3,12 @@
 //! An export streams the rows at one revision. A broken export is not resumed on another node, because that node is at
 //! a different revision. An import keeps the rows' ids, and is safe to repeat.
 
+use std::time::Duration;
+
 use holdfast_proto::v1 as proto;
 
 use super::State;
+use super::lifetime::millis_up;
 use crate::base::{Error, Header};
 use crate::engine::{Parts, numbered};
 
@@ -39,7 +42,7 @@ pub enum Row {
         /// The object's class.
         class_name: String,
     },
-    /// A value of an object.
+    /// A value of an object, without a lifetime.
     Value {
         /// The id of the object that the value belongs to.
         object: i64,
@@ -48,6 +51,34 @@ pub enum Row {
         /// The bytes as they were written.
         bytes: Vec<u8>,
     },
+    /// A value with [a lifetime](State::with_expire).
+    ExpiringValue {
+        /// The id of the object that the value belongs to.
+        object: i64,
+        /// The value's name.
+        name: String,
+        /// The bytes as they were written.
+        bytes: Vec<u8>,
+        /// The time that was left at the export, at most ten years. It runs on from the import.
+        remaining: Duration,
+    },
+}
+
+impl Row {
+    /// Returns a [`Row::ExpiringValue`] if there is a `remaining` time, and otherwise a [`Row::Value`].
+    #[must_use]
+    pub fn value(object: i64, name: String, bytes: Vec<u8>, remaining: Option<Duration>) -> Row {
+        match remaining {
+            Some(remaining) => Row::ExpiringValue { object, name, bytes, remaining },
+            None => Row::Value { object, name, bytes },
+        }
+    }
+
+    /// The remaining time of a value with a lifetime.
+    #[must_use]
+    pub fn remaining(&self) -> Option<Duration> {
+        if let Row::ExpiringValue { remaining, .. } = self { Some(*remaining) } else { None }
+    }
 }
 
 /// An export: all rows of a namespace, at one revision. Dropping it ends the export.
@@ -71,7 +102,7 @@ impl State {
     /// Atomically imports rows with their ids, and returns the number of new rows. Skips rows that already exist with
     /// the same content, so an import can be repeated. Ids that the cluster assigns later are higher than all imported
     /// ids. One call imports up to 1,000 rows and 2 MiB. The size of a row is the length of its names and its value,
-    /// plus 40 bytes.
+    /// plus 40 bytes. A value that already exists keeps its own lifetime.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as:
@@ -80,6 +111,7 @@ impl State {
     /// - `UNKNOWN_OBJECT` if a value's object does not exist, and no earlier row creates it.
     /// - `CHANGE_SOURCE_IN_USE` if an imported change source would join a group that a master currently owns.
     /// - `OUT_OF_BOUNDS` if a limit is exceeded.
+    /// - `UPGRADE_PENDING` for a value with a lifetime, until all nodes support lifetimes.
     pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
         let rows = rows.into_iter().map(to_wire).collect();
         let request = proto::ImportRequest {
@@ -112,6 +144,7 @@ impl Export {
 
 fn to_wire(row: Row) -> proto::Row {
     use proto::row::Row as Wire;
+    let remaining_ms = row.remaining().map(millis_up);
     let row = match row {
         Row::Master { id, name, last_active_ms } => {
             Wire::Master(proto::MasterRow { master_id: id, name, last_active_ms })
@@ -122,12 +155,9 @@ fn to_wire(row: Row) -> proto::Row {
         Row::Object { id, name, class_name } => {
             Wire::Object(proto::ObjectItem { object_id: id, name, class_name })
         }
-        Row::Value { object, name, bytes } => Wire::State(proto::StateRow {
-            object_id: object,
-            name,
-            value: bytes,
-            ..Default::default()
-        }),
+        Row::Value { object, name, bytes } | Row::ExpiringValue { object, name, bytes, .. } => {
+            Wire::State(proto::StateRow { object_id: object, name, value: bytes, remaining_ms })
+        }
     };
     proto::Row { row: Some(row) }
 }
@@ -145,8 +175,8 @@ fn from_wire(row: proto::Row) -> Option<Row> {
         Wire::Object(proto::ObjectItem { object_id: id, name, class_name }) => {
             Row::Object { id, name, class_name }
         }
-        Wire::State(proto::StateRow { object_id: object, name, value: bytes, .. }) => {
-            Row::Value { object, name, bytes }
+        Wire::State(proto::StateRow { object_id: object, name, value: bytes, remaining_ms }) => {
+            Row::value(object, name, bytes, remaining_ms.map(Duration::from_millis))
         }
     })
 }

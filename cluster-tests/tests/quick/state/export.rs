@@ -107,7 +107,7 @@ async fn ids_go_on_above(from: &Client, to: &Client) -> anyhow::Result<()> {
                 Row::Master { id, .. } => (0, id),
                 Row::ChangeSource { id, .. } => (1, id),
                 Row::Object { id, .. } => (2, id),
-                Row::Value { .. } => continue,
+                Row::Value { .. } | Row::ExpiringValue { .. } => continue,
             };
             highest[kind] = highest[kind].max(id);
         }

@@ -292,7 +292,8 @@ impl Node {
                     Row::Object { id, name, class_name } => {
                         writeln!(text, "object {id}: {class_name}/{name}")?;
                     }
-                    Row::Value { object, name, bytes } => {
+                    Row::Value { object, name, bytes }
+                    | Row::ExpiringValue { object, name, bytes, .. } => {
                         writeln!(text, "value {object} {name}: {}", short(&bytes))?;
                     }
                     // Masters and change sources are listed below, with their ownership.
