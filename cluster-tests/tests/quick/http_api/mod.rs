@@ -2,7 +2,9 @@
 // guarantee: http-matches-openapi, no-cross-site-access
 
 pub(crate) mod claims;
+mod commits;
 pub(crate) mod follow;
+mod lifetimes;
 pub(crate) mod roles;
 mod schemas;
 mod values;

@@ -18,7 +18,7 @@ enum May {
 
 /// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
 /// order. `FENCE` is a placeholder for the last fence.
-const REQUESTS: [(May, &str); 21] = [
+const REQUESTS: [(May, &str); 22] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
     (May::SeeCluster, "GET /v1/members"),
@@ -34,6 +34,7 @@ const REQUESTS: [(May, &str); 21] = [
     (May::Read, "GET /v1/state?object=o&key=k"),
     (May::Write, "DELETE /v1/state?object=o&key=k"),
     (May::Write, "PUT /v1/state?object=o&key=k"),
+    (May::Write, "POST /v1/state/commit?"),
     (May::Write, "POST /v1/lock?name=own&ttl=1h"),
     (May::Write, "POST /v1/lock/renew?name=own&fence=FENCE"),
     (May::Write, "DELETE /v1/lock?name=own&fence=FENCE"),
@@ -96,7 +97,13 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
         if is_stream && may >= needs {
             line = line.replace("GET", "HEAD");
         }
-        let body = if line.starts_with("PUT") { "\"hidden\"" } else { "" };
+        let body = if line.starts_with("PUT") {
+            "\"hidden\""
+        } else if line.contains("/commit?") {
+            r#"{"steps": []}"#
+        } else {
+            ""
+        };
         let answer = caller.ask(&line, &[], body)?;
         if may >= needs {
             ensure!(matches!(answer.status, 200 | 201), "{line}: {answer:?}");

@@ -4,8 +4,9 @@
 use std::assert_matches;
 
 use anyhow::{Context as _, bail, ensure};
+use holdfast_client::persistence::{ClusterStore, Object, Store as _};
 use holdfast_client::stm::{Codec, Content, Interrupt, Key, Plan};
-use holdfast_client::{AnyFence, Client, ExclusiveOptions, HeldLock, LockFence, LockOptions};
+use holdfast_client::{AnyFence, Client, ExclusiveOptions, HeldLock, LockFence, LockOptions, Row};
 use holdfast_cluster_tests::{Cluster, HANG, LONG_TTL};
 
 use crate::quick::http_api::{Caller, routes};
@@ -19,20 +20,27 @@ pub(crate) const COMMANDS: &[&str] = &[
     "state add o old",
     "state append o old 2",
     "state del o old",
+    "state txn del_o_old",
     "stm put old 2",
     "stm del old",
     "stm del old --if-version 1",
     "stm txn del_old",
 ];
+// `transcripts/node/inherited.txt` has `drop` and `import`.
 const COMMANDS_EXEMPT: &str = "get list dump watch follow export help drop import";
-pub(crate) const REQUESTS: &[&str] =
-    &["PUT /v1/state old", "PUT /v1/state new If-None-Match: *", "DELETE /v1/state old"];
+pub(crate) const REQUESTS: &[&str] = &[
+    "PUT /v1/state old",
+    "PUT /v1/state new If-None-Match: *",
+    "DELETE /v1/state old",
+    "POST /v1/state/commit old",
+];
 const PATHS_EXEMPT: &[&str] = &["/v1/lock", "/v1/lock/renew", "/v1/claim", "/v1/claim/renew"];
 const STATE: &str = "set set_if create atomic_create create_exclusive update add append delete \
-    set_fenced create_fenced add_fenced append_fenced delete_fenced";
+    delete_if commit import set_fenced create_fenced add_fenced append_fenced delete_fenced";
 const STORE: &str = "usevar using set set_values prepare delete transact transact_with";
 const METHODS_EXEMPT: &str = "get_object_id find_object_id get get_local get_many list list_page \
-    list_objects list_objects_page follow export import with_fence with_claim with_budget \
+    list_prefix list_prefix_page list_objects list_objects_page follow export with_expire with_fence \
+    with_claim with_budget \
     with_writes read read_local dump snapshot keys versions object";
 
 /// A grant of the change source or the lock `a:b`.
@@ -142,13 +150,34 @@ async fn rust() -> anyhow::Result<()> {
     site.check(&values, async |method, grant| site.value(method, grant).await).await?;
     site.check(&variables, async |method, grant| site.variable(method, grant).await).await?;
 
-    let view = site.client.state().with_fence("a:1".parse::<LockFence>()?);
-    let other = view.delete_fenced(site.object, "old", "b:1".parse::<LockFence>()?).await;
-    for error in [other.err(), view.import(Vec::new()).await.err(), ":1".parse::<LockFence>().err()]
-    {
-        assert_eq!(error.context("it passed")?.reason(), Some("BAD_REQUEST"));
-    }
+    assert_eq!(":1".parse::<LockFence>().err().context("it passed")?.reason(), Some("BAD_REQUEST"));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_fence_of_a_rust_client_counts_until_it_is_unfenced() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let site = Site::new(&cluster).await?;
+    let [.., stale, live] = site.grants[..] else { bail!("no grants") };
+    let [stale, live] = [stale, live].map(|it| LockFence { lock: "a:b".into(), token: it.token });
+    for [first, second] in [[&stale, &live], [&live, &stale]] {
+        let state = site.client.state().with_fence(first.clone());
+        let refused = state.delete_fenced(site.object, "old", second.clone()).await.err();
+        assert_eq!(refused.context("it passed")?.reason(), Some("LOCK_LOST"));
+    }
+
+    let (plain, fenced) = (ClusterStore::of_client(&site.client), site.client.with_fence(stale));
+    let id = plain.save(&Object::new("file", b"successor".to_vec())).await?;
+    let store = ClusterStore::of_client(&fenced);
+    // The large object is an upload.
+    for bytes in [1, 2 << 20] {
+        let refused = store.replace(id, &Object::new("file", vec![0; bytes])).await.err();
+        ensure!(refused.context("it passed")?.to_string().contains("no longer holds lock"));
+    }
+    ensure!(store.remove(id).await.is_err() && plain.load_alone(id).await?.body == b"successor");
+    let refused = fenced.removal().force_remove_object(site.object).await.err();
+    assert_eq!(refused.context("it passed")?.reason(), Some("LOCK_LOST"));
+    Ok(fenced.unfenced().with_fence(live).removal().force_remove_object(site.object).await?)
 }
 
 fn has(words: &str, word: &str) -> bool {
@@ -250,11 +279,15 @@ impl Site<'_> {
         let [method, path, key, headers @ ..] = &words[..] else { bail!("{line}") };
         let kind = if grant.is_claim { "changesource" } else { "lock" };
         let (token, namespace) = (grant.token, self.client.namespace());
-        let query = format!("namespace={namespace}&object=o&key={key}&{kind}=a:b&fence={token}");
-        let (line, body) = (
-            format!("{method} {path}?{query}&timeout=1m"),
-            if *method == "PUT" { "2" } else { "" },
-        );
+        let query = format!("namespace={namespace}&{kind}=a:b&fence={token}&timeout=1m");
+        let value = format!("&object=o&key={key}");
+        let commit = format!(r#"{{"steps": [{{"op": "del", "object": "o", "key": "{key}"}}]}}"#);
+        let (value, body) = match *method {
+            "POST" => ("", &*commit),
+            "PUT" => (&*value, "2"),
+            _ => (&*value, ""),
+        };
+        let line = format!("{method} {path}?{query}{value}");
         let answer = Caller::of(self.cluster, node).ask(&line, headers, body)?;
         ensure!(answer.status < 300, "{answer:?}");
         Ok(())
@@ -281,6 +314,17 @@ impl Site<'_> {
             "add" => _ = view.add(id, "old", 1).await?,
             "append" => _ = view.append(id, "old", "2").await?,
             "delete" => _ = view.delete(id, "old").await?,
+            "delete_if" => {
+                let old = plain.get(id, "old").await?.context("no value")?;
+                view.delete_if(id, "old", old.mod_revision).await?;
+            }
+            "commit" => {
+                _ = view.commit([holdfast_client::Step::delete(("o", "cli"), "old")]).await?
+            }
+            "import" => {
+                view.import(vec![Row::Value { object: id, name: "new".into(), bytes: "2".into() }])
+                    .await?;
+            }
             "set_fenced" => _ = plain.set_fenced(id, "old", "2", fence).await?,
             "create_fenced" => _ = plain.create_fenced(id, "new", "2", fence).await?,
             "add_fenced" => _ = plain.add_fenced(id, "old", 1, fence).await?,

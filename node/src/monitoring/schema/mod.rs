@@ -40,6 +40,8 @@ pub const STATE_DEL: &str = "holdfast.state.del/v1";
 pub const STATE_FOLLOW: &str = "holdfast.state.follow/v1";
 /// The answer [`state::Object::set`].
 pub const STATE_SET: &str = "holdfast.state.set/v1";
+/// The answer to a commit of several values. A failure has a [`state::Object::failed`] for each expectation.
+pub const STATE_TXN: &str = "holdfast.state.txn/v1";
 /// A [`cluster::Status`].
 pub const STATUS: &str = "holdfast.status/v1";
 

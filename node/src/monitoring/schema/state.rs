@@ -53,16 +53,26 @@ impl Object<'_> {
         json!({ "object": self.joined(), "class": self.class, "name": self.name, "id": number(id) })
     }
 
-    /// One of the object's values.
-    pub fn item(&self, key: &str, value: &[u8], mod_revision: u64) -> Value {
-        json!({
+    /// One of the object's values. Only one with a lifetime has the member `remaining_ms`.
+    pub fn item(
+        &self,
+        key: &str,
+        value: &[u8],
+        mod_revision: u64,
+        remaining_ms: Option<u64>,
+    ) -> Value {
+        let mut item = json!({
             "object": self.joined(),
             "class": self.class,
             "name": self.name,
             "key": key,
             "value": bytes(value),
             "mod_revision": number(mod_revision),
-        })
+        });
+        if let Some(remaining_ms) = remaining_ms {
+            item["remaining_ms"] = remaining_ms.into();
+        }
+        item
     }
 
     /// The outcome of a write. `winner` is the value that a failed condition found.
@@ -79,6 +89,18 @@ impl Object<'_> {
     /// The outcome of a deletion.
     pub fn deleted(&self, key: &str) -> Value {
         json!({ "object": self.joined(), "key": key, "deleted": true })
+    }
+
+    /// An expectation that failed. `step` is its position from 0, and `mod_revision` is 0 for an absent value.
+    pub fn failed(&self, step: u32, key: &str, mod_revision: u64) -> Value {
+        json!({
+            "step": step,
+            "object": self.joined(),
+            "class": self.class,
+            "name": self.name,
+            "key": key,
+            "mod_revision": (mod_revision > 0).then(|| number(mod_revision)),
+        })
     }
 
     fn joined(&self) -> String {

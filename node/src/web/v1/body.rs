@@ -1,4 +1,4 @@
-//! Reads a request body as a value, byte for byte.
+//! Reads a request body, byte for byte.
 //!
 //! The request's `Content-Type` is ignored, because `curl -d` labels everything as a form, and `curl -T` sends no type.
 
@@ -9,7 +9,7 @@ use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_RANGE, EXPECT};
 use axum::http::{HeaderMap, StatusCode};
 use futures::StreamExt as _;
-use holdfast_machine::limits::VALUE_BYTES_MAX;
+use holdfast_machine::limits::{COMMIT_BYTES_MAX, VALUE_BYTES_MAX};
 use holdfast_machine::{Bytes, grouped};
 use holdfast_proto::v1::Reason;
 use serde::de::IgnoredAny;
@@ -19,11 +19,32 @@ use crate::grpc::access::link::Link;
 use crate::request::budget::Budget;
 use crate::runtime::{self, Instant};
 
-/// Timeout for receiving a body, long enough for the largest body at 1 Mbit/s.
+/// Timeout for receiving a body, long enough for the largest value at 1 Mbit/s.
 pub(super) const READ_MAX: Duration = Duration::from_secs(10);
 /// How many bytes of a refused body are read and discarded. Most clients read the refusal only after they have sent
 /// everything.
 const DROPPED_BYTES_MAX: usize = 16 << 20;
+
+/// The body of a `PUT`.
+pub(super) const VALUE: Limit = Limit {
+    bytes_max: VALUE_BYTES_MAX,
+    reason: Reason::ValueTooLarge,
+    help: "a stored object may be larger: holdfast object save FILE",
+};
+/// The body of a commit. The largest one fits, even if JSON escapes every byte of its names.
+pub(super) const COMMIT: Limit = Limit {
+    bytes_max: COMMIT_BYTES_MAX + (4 << 20),
+    reason: Reason::TransactionTooLarge,
+    help: "split the commit up",
+};
+
+/// The largest body of a route, and the refusal of a larger one.
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    bytes_max: usize,
+    reason: Reason,
+    help: &'static str,
+}
 
 /// A body that is arriving. While it exists, the connection's bytes do not count as a request head.
 pub(super) struct Incoming {
@@ -42,13 +63,18 @@ impl Incoming {
         Incoming { parts: body.into_data_stream(), announced, received: 0, link, deadline }
     }
 
-    /// Reads the body, up to the size limit of a value. It counts towards the budget while it arrives.
-    pub(super) async fn read(mut self, headers: &HeaderMap, budget: &Budget) -> Result<Bytes> {
+    /// Reads the body, up to its limit. It counts towards the budget while it arrives.
+    pub(super) async fn read(
+        mut self,
+        headers: &HeaderMap,
+        limit: Limit,
+        budget: &Budget,
+    ) -> Result<Bytes> {
         let (mut share, mut bytes) = (budget.empty(), Vec::new());
         let refusal = loop {
             let length = self.announced.max(self.received);
-            if length > VALUE_BYTES_MAX {
-                break too_large();
+            if length > limit.bytes_max {
+                break too_large(limit);
             }
             if let Err(over) = share.grow_to(length) {
                 break Error::overloaded(over.to_string());
@@ -109,10 +135,9 @@ pub(super) fn not_json(bytes: &[u8]) -> Option<String> {
     }
 }
 
-fn too_large() -> Error {
-    let cause = format!("the body is larger than {} bytes (the limit)", grouped(VALUE_BYTES_MAX));
-    let help = "a stored object may be larger: holdfast object save FILE";
-    Error::malformed(StatusCode::PAYLOAD_TOO_LARGE, Reason::ValueTooLarge, cause, help)
+fn too_large(Limit { bytes_max, reason, help }: Limit) -> Error {
+    let cause = format!("the body is larger than {} bytes (the limit)", grouped(bytes_max));
+    Error::malformed(StatusCode::PAYLOAD_TOO_LARGE, reason, cause, help)
 }
 
 fn too_slow() -> Error {
@@ -133,8 +158,9 @@ mod tests {
     async fn length(body: Body, time: Duration) -> std::result::Result<usize, String> {
         let budget = Budget::new(None);
         let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain, None);
-        let read =
-            Incoming::new(body, link, runtime::now() + time).read(&HeaderMap::new(), &budget).await;
+        let read = Incoming::new(body, link, runtime::now() + time)
+            .read(&HeaderMap::new(), VALUE, &budget)
+            .await;
         read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_string())
     }
 

@@ -228,6 +228,9 @@ fn translate(reason: Reason, code: Code) -> (StatusCode, &'static str, &'static 
             "lease-lost",
             "stop the work, and take the lock again; if you send an Idempotency-Key, use a new one",
         ),
+        (Reason::TransactionTooLarge | Reason::ValueTooLarge, _) => {
+            (413, "bad-request", "send fewer or smaller values")
+        }
         (Reason::AnswerTooLarge, _) => (400, "bad-request", "ask for fewer items with limit"),
         (_, Code::ResourceExhausted) => (429, "limit-reached", "try again later"),
         (_, Code::InvalidArgument) => (400, "bad-request", CHECK_REQUEST),

@@ -19,7 +19,12 @@ impl ObjectName {
     /// Reads `object=CLASS/NAME`, `object=NAME`, or `class=CLASS&object=NAME`.
     pub(super) fn of(query: &Query) -> Result<ObjectName> {
         let object = query.text("object").ok_or_else(|| query::missing("object", "CLASS/NAME"))?;
-        let (class, name) = match query.text("class") {
+        ObjectName::parse(object, query.text("class"))
+    }
+
+    /// Without a `class`, `object` is `CLASS/NAME` or `NAME`.
+    pub(super) fn parse(object: &str, class: Option<&str>) -> Result<ObjectName> {
+        let (class, name) = match class {
             Some(class) => (class, object),
             None => object.split_once('/').unwrap_or((CLASS_DEFAULT, object)),
         };

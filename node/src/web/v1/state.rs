@@ -1,11 +1,12 @@
 //! Handlers for object state: values as raw bytes, and lists of objects and keys.
 
 use axum::body::Body;
-use axum::http::StatusCode;
 use axum::http::header::ETAG;
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use holdfast_machine::keyed::{self, Conditions, Outcome, ValueOutcome, Write};
-use holdfast_machine::{Fault, State, values};
+use holdfast_machine::keyed::{self, Conditions, Grant, Outcome, ValueOutcome, Write};
+use holdfast_machine::limits::{LIFETIME_MS_MAX, LIFETIME_MS_MIN};
+use holdfast_machine::{State, values};
 use holdfast_proto::v1;
 use holdfast_proto::v1::Reason;
 use serde_json::Value;
@@ -15,9 +16,12 @@ use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
 use super::wait::{self, Subject};
-use super::{body, headers, query, shared};
+use super::{body, grants, headers, shared};
 use crate::grpc::access::guard::Check;
 use crate::monitoring::schema::{self, number};
+
+/// The time until a value expires, in milliseconds.
+const REMAINING: HeaderName = HeaderName::from_static("holdfast-remaining-ms");
 
 pub(super) async fn get(call: Call) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
@@ -29,11 +33,13 @@ pub(super) async fn get(call: Call) -> Result<Response> {
             return Err(unmet(&conditions, mod_revision));
         }
         let etag = [(ETAG, headers::etag(found.mod_revision))];
+        let remaining_ms = call.node().remaining_ms(found.remaining_ms);
+        let remaining = HeaderMap::from_iter(remaining_ms.map(|ms| (REMAINING, ms.into())));
         if !conditions.is_none_of(mod_revision) {
-            return Ok((StatusCode::NOT_MODIFIED, etag).into_response());
+            return Ok((StatusCode::NOT_MODIFIED, etag, remaining).into_response());
         }
         let kind = body::not_json(found.value).map_or(answer::JSON, |_| "application/octet-stream");
-        Ok((etag, answer::typed(kind, Body::from(found.value.to_vec()))).into_response())
+        Ok((etag, remaining, answer::typed(kind, Body::from(found.value.to_vec()))).into_response())
     };
     wait::view(&call, reading(&call), Subject::Value(&object, &key), &render).await
 }
@@ -63,10 +69,15 @@ pub(super) async fn keys(call: Call) -> Result<Response> {
     let (object, page) = (ObjectName::of(&call.query)?, Page::of(&call.query)?);
     let request = v1::ListStateRequest { namespace: call.namespace.clone(), ..Default::default() };
     let prefix = call.query.name("prefix")?.unwrap_or_default();
-    let item = |it: &values::Listed<'_>| object.schema().item(&it.name, it.value, it.mod_revision);
+    let item = |it: &values::Listed<'_>| {
+        let remaining_ms = call.node().remaining_ms(it.remaining_ms);
+        object.schema().item(&it.name, it.value, it.mod_revision, remaining_ms)
+    };
     let render = |state: &State| {
         let id = call.object_id(&object, state)?.unwrap_or(0);
-        let found = call.checked(with_prefix(state, &call.namespace, id, &prefix, &page))?;
+        let found =
+            values::list_prefix(state, &call.namespace, id, &prefix, &page.after, page.limit);
+        let found = call.checked(found)?;
         let absent = format!("object {object} does not exist");
         let mut found =
             found.ok_or_else(|| Error::absent(absent, "/v1/state/objects lists them"))?;
@@ -97,30 +108,6 @@ pub(super) async fn objects(call: Call) -> Result<Response> {
     wait::view(&call, call.rule("ListObjects", &request), Subject::Objects, &render).await
 }
 
-/// One page of the values whose keys begin with `prefix`. It may have one item more than its limit.
-fn with_prefix<'a>(
-    state: &'a State,
-    namespace: &str,
-    object: i64,
-    prefix: &str,
-    page: &Page,
-) -> std::result::Result<Option<values::Page<values::Listed<'a>>>, Fault> {
-    let after = prefix.max(&page.after);
-    let Some(mut found) = values::list(state, namespace, object, after, page.limit)? else {
-        return Ok(None);
-    };
-    found.more &= found.items.last().is_some_and(|last| last.name.starts_with(prefix));
-    found.items.retain(|item| item.name.starts_with(prefix));
-    // The list starts after the prefix, which may be a key too.
-    if *page.after < *prefix
-        && let Some(values::Found { value, mod_revision }) =
-            values::get(state, namespace, object, prefix)?
-    {
-        found.items.insert(0, values::Listed { name: prefix.to_owned(), value, mod_revision });
-    }
-    Ok(Some(found))
-}
-
 fn reading(call: &Call) -> Option<Check> {
     let request = v1::GetStateRequest { namespace: call.namespace.clone(), ..Default::default() };
     call.rule("GetState", &request)
@@ -129,15 +116,11 @@ fn reading(call: &Call) -> Option<Check> {
 async fn write(call: &Call, deletes: bool) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
     let conditions = headers::of_write(&call.head.headers)?;
-    call.query.apart("lock", &["changesource"])?;
-    let (lock, source) = (call.query.name("lock")?, call.query.name("changesource")?);
-    let token = match (lock.is_some() || source.is_some(), call.query.any_number("fence")?) {
-        (true, None) => return Err(query::missing("fence", "NUMBER")),
-        (false, Some(_)) => {
-            let help = "add lock=NAME or changesource=NAME to the query";
-            return Err(Error::bad_request("lock is missing".to_owned(), help));
-        }
-        (_, token) => token,
+    let grant = grants::of_query(&call.query)?;
+    let (fence, claim) = match grant.clone() {
+        Some(Grant::Lock(name, token)) => (Some((name, token)), None),
+        Some(Grant::Claim(name, token)) => (None, Some((name, token))),
+        None => (None, None),
     };
     let value = keyed::Value {
         namespace: call.namespace.clone(),
@@ -145,13 +128,15 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
         class_name: object.class.clone(),
         name: key.clone(),
         conditions: conditions.clone(),
-        fence: lock.zip(token),
+        fence,
         deletes,
         bytes: call.body.clone(),
     };
-    let write = match source.zip(token) {
-        Some((changesource, token)) => Write::Claimed { changesource, token, value },
-        None => Write::Value(value),
+    let expire_ms = call.query.millis("expire", LIFETIME_MS_MIN..=LIFETIME_MS_MAX)?;
+    let write = match (expire_ms, claim) {
+        (Some(expire_ms), claim) => Write::Expiring { expire_ms, claim, value },
+        (None, Some((changesource, token))) => Write::Claimed { changesource, token, value },
+        (None, None) => Write::Value(value),
     };
     let written = call.write(write).await?;
     let Outcome::Value(outcome) = written.outcome else {
@@ -171,7 +156,9 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
             Ok(answer::object(schema::STATE_DEL, revision, members))
         }
         ValueOutcome::Absent => Err(no_key(&object, &key).header(REVISION, &revision.to_string())),
-        ValueOutcome::ClaimEnded => Err(stale_claim(call).header(REVISION, &revision.to_string())),
+        ValueOutcome::ClaimEnded => {
+            Err(grants::claim_ended(grant.as_ref()).header(REVISION, &revision.to_string()))
+        }
         ValueOutcome::Unmet { mod_revision } => {
             let winner = winner(call, &object, &key, mod_revision).await;
             let refusal = |value| unmet(&conditions, mod_revision).field("value", value);
@@ -218,14 +205,6 @@ fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
         )
     };
     error.field("mod_revision", number(present)).header(ETAG, &headers::etag(present))
-}
-
-fn stale_claim(call: &Call) -> Error {
-    let [token, name] = ["fence", "changesource"].map(|it| call.query.text(it).unwrap_or_default());
-    let cause = format!("token {token} does not hold change source {name}");
-    let help = "stop the work; /v1/changesources lists the owners";
-    Error::new(StatusCode::CONFLICT, ("stale-fence", Reason::StaleFence), cause, help)
-        .counted(Reason::StaleFence)
 }
 
 fn no_key(object: &ObjectName, key: &str) -> Error {

@@ -92,24 +92,25 @@ async fn each_list_is_refused_with_its_numbers_above_its_limit() -> anyhow::Resu
             |n| GetStateManyRequest { names: many(n) };
         "Watch/Watch" 64 "BAD_REQUEST" "filters" |n| WatchRequest { filters: many(n) };
         "State/Import" 1000 "OUT_OF_BOUNDS" "rows"
-            |n| ImportRequest { context, rows: vec![row(); n], ..Default::default() };
+            |n| ImportRequest { context, rows: vec![row(); n] };
         "Locks/Acquire" 1024 "OUT_OF_BOUNDS" "slots"
             |n| AcquireRequest { context, name: "a".to_owned(), slot_names: many(n) };
         "Stm/GetVariables" 4096 "TRANSACTION_TOO_LARGE" "keys"
             |n| GetVariablesRequest { keys: many(n) };
         "Stm/Commit" 4096 "TRANSACTION_TOO_LARGE" "keys"
-            |n| CommitRequest { context, comparisons: many(n), ..Default::default() };
+            |n| CommitRequest { context, comparisons: many(n) };
         "Stm/Commit" 4096 "TRANSACTION_TOO_LARGE" "keys" |n| CommitRequest {
-            context, writes: vec![v1::VariableWrite { delete: true, ..Default::default() }; n], ..Default::default() };
+            context, writes: vec![v1::VariableWrite { delete: true, ..Default::default() }; n]
+        };
         "Objects/SaveObjects" 1024 "OUT_OF_BOUNDS" "objects"
-            |n| SaveObjectsRequest { context, objects: small(n, 0), ..Default::default() };
+            |n| SaveObjectsRequest { context, objects: small(n, 0) };
         "Objects/SaveObjects" 64 "OUT_OF_BOUNDS" "metadata"
-            |n| SaveObjectsRequest { context, objects: small(1, n), ..Default::default() };
+            |n| SaveObjectsRequest { context, objects: small(1, n) };
         "Objects/Upload" 1024 "OUT_OF_BOUNDS" "objects" |n| UploadRequest { staged: staged(n, 0) };
         "Objects/Upload" 256 "OUT_OF_BOUNDS" "chunks" |n| UploadRequest { staged: staged(1, n) };
         "Objects/LoadObjects" 65_536 "OUT_OF_BOUNDS" "ids" |n| LoadObjectsRequest { ids: many(n) };
         "Objects/RemoveObjects" 1024 "OUT_OF_BOUNDS" "ids"
-            |n| RemoveObjectsRequest { context, ids: many(n), ..Default::default() };
+            |n| RemoveObjectsRequest { context, ids: many(n) };
         "Objects/ListStoredObjects" 64 "OUT_OF_BOUNDS" "metadata"
             |n| ListStoredObjectsRequest { metadata: record(n).metadata };
     }
