@@ -90,7 +90,12 @@ pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)
     if let Some(name) = &args.name {
         return required(name).map(Some);
     }
-    if let Some(text) = environment::text("HOLDFAST_NAME") {
+    if let Some(text) = std::env::var_os("HOLDFAST_NAME") {
+        if text.is_empty() {
+            return Err(Failure::new(Code::Usage, "HOLDFAST_NAME is empty")
+                .help("name a local cluster, or unset HOLDFAST_NAME to use the default"));
+        }
+        let text = text.to_string_lossy();
         let name = text.parse::<LocalName>().map_err(|why| {
             Failure::new(Code::Usage, format!("HOLDFAST_NAME is {text:?}")).cause(why)
         })?;

@@ -54,6 +54,9 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
         config.namespace = namespace.to_owned();
     } else if let Some(own) = credential.and_then(|it| it.file().namespace.clone()) {
         config.namespace = own;
+    } else if !uri.path.is_empty() {
+        // This is what an unset variable leaves of `holdfast://HOST/$NAMESPACE`.
+        return Err(uri.bad("its namespace is empty; write one after the slash, such as default"));
     }
     config.call_timeout = wait;
     // A write's timeout is capped at half of `session_idle`, so raise that setting until writes get the full `wait`.
@@ -125,7 +128,7 @@ mod tests {
             ("site", Duration::from_millis(2500))
         );
         assert_eq!(name_of(&made, None), "holdfast://a:1,b:7480,c:3,[::1]:4/site");
-        for plain in ["holdfast://a:1", "holdfast://a:1/"] {
+        for plain in ["holdfast://a:1", "holdfast://a:1?peers=b", "holdfast://a:1/default"] {
             let made = config(plain).unwrap();
             assert_eq!((made.namespace.as_str(), made.call_timeout), ("default", WAIT));
         }
@@ -139,6 +142,7 @@ mod tests {
     fn what_is_wrong_is_named() {
         for (uri, said) in [
             ("holdfast:///site", "has no host"),
+            ("holdfast://a:1/?peers=b", "its namespace is empty"),
             ("holdfast://a:x/site", "\"a:x\" is not of the form"),
             ("holdfast://a:0/site", "\"a:0\" is not of the form"),
             ("holdfast://:1/site", "\":1\" is not of the form"),

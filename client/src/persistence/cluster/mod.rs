@@ -127,7 +127,7 @@ impl ClusterStore {
 
     /// Creates the store that a URI names: `holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE`. The default port is 7480, and
     /// the default namespace is `default`. One reachable node is enough; the client learns the others. A slash at
-    /// the end of a namespace is refused, unless it is written as `%2F`.
+    /// the end of a namespace is refused, unless it is written as `%2F`. So is a slash without a namespace.
     ///
     /// The parameter `peers=HOST:PORT,…` adds further nodes. `timeout_s=SECONDS` sets how long calls wait for the
     /// cluster (default 60).
@@ -250,7 +250,12 @@ impl Store for ClusterStore {
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let (context, namespace) = (None, self.namespace());
-            let request = proto::RemoveObjectsRequest { context, namespace, ids: vec![id.get()] };
+            let request = proto::RemoveObjectsRequest {
+                context,
+                namespace,
+                ids: vec![id.get()],
+                ..Default::default()
+            };
             let began = Instant::now();
             let removed = self.session().write(request).await;
             removed.map(drop).map_err(|error| self.explain(began, error))

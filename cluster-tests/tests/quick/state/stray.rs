@@ -105,6 +105,7 @@ fn a_store_is_not_made_from_a_misspelt_uri() -> anyhow::Result<()> {
         ("\u{feff}holdfast://a:1/jobs\r", meant),
         ("\u{feff}file:///jobs", "write file:///jobs"),
         ("jobs\r", "\"jobs\""),
+        ("holdfast://a:1/", "its namespace is empty"),
         ("holdfast://a:1/jobs/", "write jobs, or jobs%2F"),
         ("holdfast://a:1/jobs/?timeout_s=1", "write jobs, or jobs%2F"),
     ] {
@@ -118,7 +119,7 @@ fn a_store_is_not_made_from_a_misspelt_uri() -> anyhow::Result<()> {
         ("./holdfast:/a:1/jobs", "file://./holdfast:/a:1/jobs"),
         ("./a:1/jobs", "file://./a:1/jobs"),
         (&existing, &format!("file://{existing}")),
-        ("holdfast://a:1/", "holdfast://a:1/default"),
+        ("holdfast://a:1", "holdfast://a:1/default"),
         ("holdfast://a:1/jobs%2F", "holdfast://a:1/jobs%2F"),
     ] {
         assert_eq!(make_store(uri)?.name(), name);
