@@ -178,3 +178,24 @@ fn unmapped() -> Option<u32> {
         set.trim().parse().unwrap_or(OVERFLOW_UID)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // guarantee: only-its-own-user
+    #[tokio::test]
+    async fn refused_callers_cause_one_lookup_in_each_pause() {
+        let (users, caller) =
+            (Arc::new(Users::new(&["61002".to_owned()])), ForeignUser::Id(61_002));
+        let forget = || locked(&users.named).insert("61002".to_owned(), None);
+        forget();
+        assert!(Arc::clone(&users).admits_after_lookup(caller).await);
+        forget();
+        // A slow machine must not outlast the pause.
+        let looked = locked(&users.looked).replace(runtime::now() + 3600 * LOOKUP_PAUSE);
+        assert!(looked.is_some() && !Arc::clone(&users).admits_after_lookup(caller).await);
+        *locked(&users.looked) = Some(runtime::now() - LOOKUP_PAUSE);
+        assert!(Arc::clone(&users).admits_after_lookup(caller).await);
+    }
+}

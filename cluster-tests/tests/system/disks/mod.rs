@@ -4,6 +4,7 @@ mod closing;
 mod damage;
 mod damaged_body;
 mod damaged_voter;
+mod defaults;
 mod full_disk;
 mod hung_disk;
 pub(crate) mod million;

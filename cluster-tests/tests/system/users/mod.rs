@@ -3,8 +3,9 @@
 
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::Command;
 
-use holdfast_cluster_tests::{has_strace, released, skip};
+use holdfast_cluster_tests::{has_strace, previous_release, released, skip};
 
 use crate::quick::commands::transcripts::check;
 
@@ -31,6 +32,14 @@ fn of_a_node_over_ipv4_and_ipv6() -> anyhow::Result<()> {
 }
 
 #[test]
+fn with_a_name_that_exists_only_later() -> anyhow::Result<()> {
+    if !Command::new("unshare").args(["--mount", "true"]).output()?.status.success() {
+        return skip("a private mount needs root");
+    }
+    run("late_name.txt", &[])
+}
+
+#[test]
 fn where_the_kernel_cannot_tell() -> anyhow::Result<()> {
     if !has_strace() {
         return skip("strace is missing, or not allowed");
@@ -39,7 +48,7 @@ fn where_the_kernel_cannot_tell() -> anyhow::Result<()> {
 }
 
 #[test]
-fn in_a_rolling_upgrade_from_0_11_0() -> anyhow::Result<()> {
-    let Some(old) = released("0.11.0")? else { return Ok(()) };
+fn in_a_rolling_upgrade() -> anyhow::Result<()> {
+    let Some(old) = released(previous_release())? else { return Ok(()) };
     run("upgrade.txt", &[("OLD", &old.to_string_lossy())])
 }
