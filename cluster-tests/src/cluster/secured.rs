@@ -1,6 +1,6 @@
 //! Helpers for secured clusters: credentials and join lines.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
 
 use anyhow::Context as _;
@@ -38,6 +38,15 @@ impl Cluster {
     pub fn join_with(&self, line: &str) -> anyhow::Result<usize> {
         let index = self.add(&[])?;
         self.start_with_line(index, line)?;
+        Ok(index)
+    }
+
+    /// Adds a node like [`Cluster::join`], but with another program than that of the cluster's options.
+    pub fn join_running(&self, program: PathBuf) -> anyhow::Result<usize> {
+        let line = self.invite(&[])?;
+        let index = self.add(&[])?;
+        self.set_program(index, program);
+        self.start_with_line(index, &line)?;
         Ok(index)
     }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use futures::future::ready;
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, connect, machines, ports, previous_release, released,
+    Cluster, HANG, Options, connect, holdfast, machines, ports, previous_release, released,
 };
 use holdfast_machine::level;
 use holdfast_proto::peer::peer_client::PeerClient;
@@ -90,12 +90,9 @@ async fn an_old_node_is_neither_called_nor_answered_nor_added() -> anyhow::Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_node_joins_a_leader_of_the_previous_release() -> anyhow::Result<()> {
     let Some(old) = released(previous_release())? else { return Ok(()) };
-    let cluster = Cluster::start(1, Options { secured: true, ..Options::electing() }).await?;
-    cluster.stop(0).await?;
-    cluster.set_program(0, old);
-    cluster.start_node(0)?;
-    cluster.leader().await?;
-    cluster.join()?;
+    let options = Options { program: Some(old), secured: true, ..Options::electing() };
+    let cluster = Cluster::start(1, options).await?;
+    cluster.join_running(holdfast()?)?;
     cluster.settled().await?;
     cluster.finish().await
 }

@@ -1,43 +1,29 @@
 //! What 0.11.0 stored under a name or a URI that is now refused can be read and deleted.
 
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
 use holdfast_client::persistence::{Filter, make_store};
-use holdfast_cluster_tests::{Ended, HANG, PATIENCE, holdfast, released};
+use holdfast_cluster_tests::{Ended, HANG, PATIENCE, holdfast};
 
+use super::frozen::{adopt, unpack};
 use super::old_data::Node;
 
 /// Runs a command that must succeed. Only a space separates the words of `line`, and `_` stands for a space in a word.
-fn run(program: &Path, node: &Node, line: &str) -> anyhow::Result<String> {
-    let mut command = Command::new(program);
+fn run(node: &Node, line: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(holdfast()?);
     command.args(line.split(' ').map(|word| word.replace('_', " ")));
     Ended::of(command.envs([PATIENCE, ("HOLDFAST_ENDPOINTS", &node.endpoint)]), HANG)?.ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_under_a_stray_name_stays_reachable() -> anyhow::Result<()> {
-    let Some(old) = released("0.11.0")? else { return Ok(()) };
-    let (new, dir) = (holdfast()?, tempfile::tempdir()?);
-    let namespaces = ["prod\r", "\u{feff}prod", "prod_"];
-    let mut node = Node::start(&old, dir.path(), "--form").await?;
-    for namespace in namespaces {
-        run(&old, &node, &format!("state set o key 1 --namespace {namespace}"))?;
-    }
-    for line in [
-        "state set o\r key\r 1",
-        "stm put key\r 1",
-        "changesource claim git\r --as \u{feff}a",
-        "object save /dev/null --namespace jobs/",
-    ] {
-        run(&old, &node, line)?;
-    }
-    node.process.kill();
-
-    let node = Node::start(&new, dir.path(), "--form").await?;
-    let run = |line: &str| run(&new, &node, line);
-    for namespace in namespaces {
+    let dir = tempfile::tempdir()?;
+    unpack("0.11.0-stray-names", dir.path())?;
+    adopt(&dir.path().join("data"))?;
+    let node = Node::start(&holdfast()?, dir.path(), "--form").await?;
+    let run = |line: &str| run(&node, line);
+    for namespace in ["prod\r", "\u{feff}prod", "prod_"] {
         ensure!(run(&format!("state add o key 1 --namespace {namespace}"))? == "2\n");
         run(&format!("state drop o --namespace {namespace}"))?;
     }

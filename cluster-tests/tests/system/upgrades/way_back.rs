@@ -1,4 +1,4 @@
-//! All nodes go from the previous release to this one and back, and no master is interrupted.
+//! An upgrade can be undone until its last node raises the feature level, and it interrupts no master.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{
     Child, Cluster, HANG, Options, holdfast, isolated, previous_release, released, report, scale,
 };
+use holdfast_machine::level;
 use rustix::process::Signal;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::timeout;
@@ -28,19 +29,25 @@ async fn masters_work_through_an_upgrade_and_back() -> anyhow::Result<()> {
         Pair::start(&cluster, "new-owner", &new, &old).await?,
     ];
     let writers = Writers::start(&[cluster.client()], scale(8, 2)).await?;
-    for (program, version) in [(&new, env!("CARGO_PKG_VERSION")), (&old, release)] {
-        for index in 0..3 {
+    let own = env!("CARGO_PKG_VERSION");
+    for (program, version, count) in [(&new, own, 2), (&old, release, 2), (&new, own, 3)] {
+        for index in 0..count {
             replace_leader(&cluster, index, program.clone()).await?;
             ensure!(cluster.status(index).await?.version == version);
             writers.go_on(scale(500, 5)).await?;
         }
+        if count == 3 {
+            cluster.wait("the level rises", async || has_risen(&cluster).then_some(())).await?;
+        }
         // A master that cannot renew its lease at these nodes ends within one ttl.
         let said = timeout(TTL, pairs[0].owner.lines.recv()).await;
         ensure!(said.is_err(), "an owner has ended under {version}: {said:?}");
+        ensure!(has_risen(&cluster) == (count == 3), "the level has risen beside an old node");
         for pair in &mut pairs {
             pair.is_undisturbed(&cluster).await.with_context(|| format!("under {version}"))?;
         }
     }
+    refuses_to_go_back(&cluster, old, new).await?;
     let (written, _) = writers.end().await?;
     for pair in &mut pairs {
         pair.owner.signal(Signal::TERM)?;
@@ -49,10 +56,29 @@ async fn masters_work_through_an_upgrade_and_back() -> anyhow::Result<()> {
         ensure!(timeout(HANG, pair.standby.lines.recv()).await?.is_none());
     }
     report(
-        &format!("upgrade from {release} and back"),
+        &format!("upgrade from {release}, undone once"),
         format!("{written} writes, 0 failed; 0 of 4 masters interrupted"),
     );
     cluster.finish().await
+}
+
+/// Whether a leader has raised the feature level to the newest one.
+fn has_risen(cluster: &Cluster) -> bool {
+    let line = format!("raised the feature level of the state to {}", level::KNOWN);
+    (0..cluster.size()).any(|index| cluster.log(index).is_ok_and(|log| log.contains(&line)))
+}
+
+/// The previous release stops on a directory of the new level, and leaves it usable.
+async fn refuses_to_go_back(cluster: &Cluster, old: PathBuf, new: PathBuf) -> anyhow::Result<()> {
+    cluster.stop(0).await?;
+    cluster.set_program(0, old);
+    cluster.start_node(0)?;
+    let (ended, log) = (cluster.wait_end(0, HANG).await?, cluster.log(0)?);
+    let cause = format!("the state is at feature level {}", level::KNOWN);
+    ensure!(!ended.success() && log.contains(&cause), "it ended with {ended}");
+    cluster.set_program(0, new);
+    cluster.start_node(0)?;
+    cluster.settled().await
 }
 
 /// Restarts a node with another program. It leads first, because the leader's restart disturbs clients most.
