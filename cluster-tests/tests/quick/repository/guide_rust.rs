@@ -41,6 +41,8 @@ async fn the_blocks_run() -> Outcome {
     let cluster = Cluster::start(1, Options::default()).await?;
     let client = connect(cluster.endpoints())?;
     json(client.clone()).await?;
+    lifetimes(client.clone()).await?;
+    commit(client.clone()).await?;
     consume_a_poll(client.clone()).await?;
     state(client.clone()).await?;
     errors(client.clone()).await?;
@@ -128,6 +130,35 @@ async fn json(client: holdfast_client::Client) -> Outcome {
     let builds: u64 = nightly.update("builds", |builds| builds.unwrap_or(0) + 1).await?;
     println!("{builds} builds of {branches:?} since build {first}");
     nightly.delete("branches").await?;
+    Ok(())
+}
+
+async fn lifetimes(client: holdfast_client::Client) -> Outcome {
+    use std::time::Duration;
+
+    let deliveries = client.state().object("deliveries", "Hook");
+    let for_a_month = deliveries.with_expire(Duration::from_hours(30 * 24));
+    if for_a_month.create("id-1", &true).await?.created {
+        println!("a new delivery");
+    }
+    let seen = deliveries.get_item::<bool>("id-1").await?.ok_or("it has expired")?;
+    println!("it expires in {:?}", seen.remaining);
+    Ok(())
+}
+
+async fn commit(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::Step;
+
+    let (at, jobs) = (("jobs", "cli"), client.state().object("jobs", "cli"));
+    jobs.set("todo/7", "resize").await?;
+    let job = jobs.get_item::<String>("todo/7").await?.ok_or("no job")?;
+    let steps = [
+        Step::expect(at, "todo/7", job.mod_revision), // 0 expects that the key is absent
+        Step::delete(at, "todo/7"),
+        Step::put(at, "done/7", &job.value)?,
+    ];
+    let outcome = client.state().commit(steps).await?;
+    assert!(outcome.committed, "these have changed: {:?}", outcome.failed);
     Ok(())
 }
 

@@ -1,11 +1,13 @@
 //! Object state: create-once, watches, export and removal.
 
 mod abandoned;
+mod commits;
 mod exclusive;
 mod export;
 pub(crate) mod fences;
 mod follow;
 mod json;
+mod lifetimes;
 pub(crate) mod races;
 mod removal;
 mod stray;

@@ -31,7 +31,7 @@ fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Deletes all data directories, and restores the cluster at the same addresses from the backup at `@/file`.
-async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
+pub(crate) async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
     cluster.kill_all();
     (0..cluster.size()).try_for_each(|index| std::fs::remove_dir_all(cluster.data_dir(index)))?;
     let restored = cluster.json("restore @/file --data-dir @/n1")?;

@@ -1,7 +1,7 @@
 //! What operators do to nodes and their directories: found, copy, move, back up and restore.
 
 mod acts;
-mod backup;
+pub(crate) mod backup;
 mod copies;
 mod first_steps;
 mod founding;

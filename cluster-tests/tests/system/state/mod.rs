@@ -1,9 +1,11 @@
 //! Object state: racing writes, watches and removal, under faults.
 
+mod commits;
 mod consumers;
 pub(crate) mod counter;
 mod inherited;
 mod late_copies;
+mod lifetimes;
 mod mirrors;
 mod removal;
 mod restarts;
