@@ -14,8 +14,8 @@ from typing import Any
 
 import schemathesis
 
-DURATION_PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ms|s|m|h)")
-MILLIS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
+DURATION_PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ms|s|m|h|d)")
+MILLIS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 # Without the proxies of the environment.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The revisions around the last request. There is one request at a time.
@@ -36,10 +36,12 @@ def is_within(value: object, least_ms: int, most_ms: int) -> bool:
 
 
 def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
-    """Replaces valid durations, so that no request waits and no lease expires during the run."""
+    """Replaces valid durations, so that no request waits and no lease or value expires during the run."""
     query = case.query if isinstance(case.query, dict) else {}
     if is_within(query.get("ttl"), 500, MILLIS["h"]):
         query["ttl"] = "1h"
+    if is_within(query.get("expire"), 1000, 3653 * MILLIS["d"]):
+        query["expire"] = "1h"
     if case.path == "/v1/state/follow":
         # A stream has no end, so only refusals can be checked here.
         query["after"] = f"x{query.get('after', '')}"
