@@ -12,6 +12,7 @@ mod fencing;
 mod forward;
 pub(crate) mod header;
 mod lists;
+pub(crate) mod outlet;
 pub(crate) mod peer;
 pub(crate) mod predecode;
 pub(crate) mod routes;

@@ -7,13 +7,12 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use holdfast_proto::v1;
-use http_body_util::BodyExt as _;
 use tonic::service::Routes;
 
 use super::access::own_cluster;
 use super::predecode::STM_BYTES_MAX;
-use super::services::{Services, health, reflection};
-use super::{lists, predecode};
+use super::services::{Services, feed, health, reflection};
+use super::{lists, outlet, predecode};
 use crate::request::budget::Budget;
 use crate::request::node::Node;
 
@@ -55,17 +54,16 @@ async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> R
     let own = own_cluster::check(&node, request.headers());
     let budget = node.budget.clone();
     match own.and_then(|()| predecode::client_call(node, request)) {
-        Ok(request) => next.run(request).await.map(|body| charged(body, budget)),
+        Ok(request) => {
+            let mut response = next.run(request).await;
+            let fed = feed::body_of(response.extensions_mut());
+            response.map(|body| fed.unwrap_or_else(|| charged(body, budget)))
+        }
         Err(status) => status.into_http(),
     }
 }
 
 /// Counts each part of a response towards the budget until the connection has sent it.
 fn charged(body: Body, budget: Budget) -> Body {
-    if !budget.is_limited() {
-        return body;
-    }
-    Body::new(
-        body.map_frame(move |frame| frame.map_data(|it| budget.overdraw(it.len()).tie_to(it))),
-    )
+    outlet::paced(body, &budget.clone(), move |part| budget.overdraw(part.len()).tie_to(part))
 }

@@ -219,7 +219,7 @@ impl Node {
         self.budget.take(bytes).map_err(|over| self.over_budget(&over))
     }
 
-    fn over_budget(&self, over: &OverBudget) -> Status {
+    pub(crate) fn over_budget(&self, over: &OverBudget) -> Status {
         let (actual, allowed) = (over.asked, over.allowed);
         if actual <= allowed {
             return self.status_here(overloaded(over.to_string()));

@@ -100,6 +100,13 @@ impl Share {
         Ok(())
     }
 
+    /// Lowers this share to `bytes`, unless it is already that small.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        let kept = if bytes <= FREE_BYTES { 0 } else { bytes.min(self.bytes) };
+        self.budget.used.fetch_sub(self.bytes - kept, Ordering::Relaxed);
+        self.bytes = kept;
+    }
+
     /// Keeps this share until the last clone of the returned bytes is dropped, which is when it has been sent.
     pub(crate) fn tie_to(self, bytes: Bytes) -> Bytes {
         if self.bytes == 0 { bytes } else { Bytes::from_owner(Charged { bytes, _share: self }) }

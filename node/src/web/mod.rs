@@ -57,6 +57,9 @@ pub(crate) async fn front(
     let is_v1 = v1::has(request.uri().path());
     let mut response = match guard.check(&request) {
         Err(refused) => return refusal(refused, request.uri().path()),
+        Ok(()) if v1::is_event_source(&request) => {
+            v1::keep_reconnecting(v1::in_json(next.run(request).await)).await
+        }
         Ok(()) if is_v1 => v1::in_json(next.run(request).await),
         Ok(()) => match is_secured.then(|| page::refusal(&request)).flatten() {
             Some(refusal) => refusal,

@@ -22,8 +22,11 @@ impl Stream {
         write!(connection, "GET /v1/state/follow?{query}&timeout=1m HTTP/1.0\r\n{headers}\r\n")?;
         let mut stream = Stream(BufReader::new(connection));
         let head = Vec::from_iter(std::iter::from_fn(|| stream.line().filter(|it| !it.is_empty())));
-        for line in ["HTTP/1.0 200 OK", "content-type: text/event-stream", "x-accel-buffering: no"]
-        {
+        for line in [
+            "HTTP/1.0 200 OK",
+            "content-type: text/event-stream; charset=utf-8",
+            "x-accel-buffering: no",
+        ] {
             ensure!(head.iter().any(|it| it == line), "{head:?}");
         }
         Ok(stream)
@@ -73,8 +76,11 @@ async fn as_printed(
     let mut batches = Vec::new();
     for _ in 0..count {
         let printed = tokio::time::timeout(HANG, command.lines.recv()).await?.context("a line")?;
-        assert_eq!(stream.data()?, printed);
-        batches.push(printed);
+        let sent = stream.data()?;
+        // Line readers would split the event at these.
+        ensure!(!sent.contains(['\u{85}', '\u{2028}', '\u{2029}']), "{sent:?}");
+        assert_eq!(serde_json::from_str::<Value>(&sent)?, serde_json::from_str::<Value>(&printed)?);
+        batches.push(sent);
     }
     Ok(batches)
 }
@@ -89,7 +95,8 @@ async fn it_starts_and_resumes_like_the_command() -> anyhow::Result<()> {
     let object = state.get_object_id("o", "cli").await?;
     state.set(object, "z", "1").await?;
     let first = cursor(&as_printed(&cluster, &mut early, "", 1).await?[0])?;
-    for (key, value) in [("a", &b"1"[..]), ("b\n", &b"\xff"[..]), ("a", "\r\n\u{2028}".as_bytes())]
+    for (key, value) in
+        [("a", &b"1"[..]), ("b\n", &b"\xff"[..]), ("a", "\r\né\u{85}\u{2028}\u{2029}".as_bytes())]
     {
         state.set(object, key, value).await?;
     }
@@ -104,7 +111,9 @@ async fn it_starts_and_resumes_like_the_command() -> anyhow::Result<()> {
     early.until(": alive")?;
 
     cluster.stop(0).await?;
-    assert_eq!(early.until(": the stream ends: ")?, "this node is stopping");
+    // Some clients would make an empty event of a blank line after a comment.
+    let rest = Vec::from_iter(std::iter::from_fn(|| early.line()).filter(|it| it != ": alive"));
+    assert_eq!(rest, [": the stream ends: this node is stopping"]);
     cluster.start_node(0)?;
     cluster.written_everywhere().await?;
     // Only a delete is newer than the second cursor, so its gap has an empty batch.

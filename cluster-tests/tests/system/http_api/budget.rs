@@ -20,22 +20,21 @@ use tonic::Code;
 use super::Caller;
 use super::crowd::{Crowd, request};
 use super::expect;
-use crate::quick::http_api::claims::{QUEUE, Turn};
 use crate::quick::http_api::follow::Stream;
 use crate::support::raw::refused;
 use crate::support::wire::{Answer, Wire};
 use crate::system::grpc::oversized::memory::{Cgroup, Peak};
 use crate::system::monitoring::metrics::Exposition;
 
-const MIB: usize = 1 << 20;
-const LIMIT_BYTES: usize = 256 * MIB;
+pub(super) const MIB: usize = 1 << 20;
+pub(super) const LIMIT_BYTES: usize = 256 * MIB;
 /// What follows from that limit.
-const BUDGET_MIB: usize = 16;
-const WAITING_MAX: usize = 2048;
+pub(super) const BUDGET_MIB: usize = 16;
+pub(super) const WAITING_MAX: usize = 2048;
 /// A refusal waits only for a processor. The crowd's arrival takes about a second of one in the node, and as much here.
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 const ARRIVAL_MAX: Duration = Duration::from_secs(3);
-const VALUE: &str = "/v1/state?object=o&key=k";
+pub(super) const VALUE: &str = "/v1/state?object=o&key=k";
 const GET_MANY: &str = "/holdfast.v1.State/GetStateMany";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,11 +163,11 @@ async fn without_a_limit_nothing_is_refused_and_the_leader_stays() -> anyhow::Re
 }
 
 /// A cluster with one large value and one held lock. All calls go to its leader.
-struct Site {
-    cluster: Cluster,
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
     leader: usize,
-    pid: u32,
-    caller: Caller,
+    pub(super) pid: u32,
+    pub(super) caller: Caller,
     wire: Wire,
     object_id: i64,
     renewal: String,
@@ -178,7 +177,7 @@ struct Site {
 impl Site {
     /// Starts nodes that read `limit` as their memory limit. A private mount shows it to them, because few machines
     /// let a test create a cgroup. Returns `None` if the test is skipped.
-    async fn start(size: usize, limit: &str) -> anyhow::Result<Option<Site>> {
+    pub(super) async fn start(size: usize, limit: &str) -> anyhow::Result<Option<Site>> {
         if !Command::new("unshare").args(["--mount", "true"]).output()?.status.success() {
             return skip("a private mount needs root").map(|()| None);
         }
@@ -209,7 +208,7 @@ impl Site {
         Ok(Some(Site { cluster, leader, pid, caller, wire, object_id, renewal, _program: dir }))
     }
 
-    fn many(&self, times: usize) -> v1::GetStateManyRequest {
+    pub(super) fn many(&self, times: usize) -> v1::GetStateManyRequest {
         let (object_id, names) = (self.object_id, vec!["k".to_owned(); times]);
         v1::GetStateManyRequest { object_id, names, ..Default::default() }
     }
@@ -218,7 +217,7 @@ impl Site {
         self.wire.send(GET_MANY, self.many(times).encode_to_vec()).await
     }
 
-    fn polls(&self, count: usize) -> anyhow::Result<Crowd> {
+    pub(super) fn polls(&self, count: usize) -> anyhow::Result<Crowd> {
         Crowd::send(&self.caller.endpoint, count, &request(&format!("GET {VALUE}&wait=1h"), ""))
     }
 
@@ -229,10 +228,6 @@ impl Site {
         let refusals = Percentiles::of(ended.iter().map(|it| it.took));
         report("a crowd at 256 MiB, once it has arrived", format!("refusals {refusals}"));
         ensure!(refusals.worst() < bound(REFUSAL_MAX));
-        // A master cannot wait here either, but an owner needs no place.
-        let turn = Turn::new(&self.caller, "crowded", "crowded");
-        assert_eq!(turn.take(QUEUE)?.refusal(503)?, "overloaded");
-        turn.renew(turn.take("ttl=1h")?.fence()?)?.fence()?;
         Ok(())
     }
 
@@ -277,7 +272,7 @@ impl Site {
     }
 
     /// Waits until this many MiB are in flight, apart from the framing of an answer.
-    async fn in_flight(&self, mib: usize) -> anyhow::Result<()> {
+    pub(super) async fn in_flight(&self, mib: usize) -> anyhow::Result<()> {
         let has = async || {
             let bytes = Exposition::of(&self.cluster, self.leader)
                 .await
@@ -294,6 +289,6 @@ impl Site {
 }
 
 /// A JSON value of 1 MiB.
-fn large(letter: char) -> String {
+pub(super) fn large(letter: char) -> String {
     format!("\"{}\"", letter.to_string().repeat(MIB - 2))
 }

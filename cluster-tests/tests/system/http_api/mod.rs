@@ -14,6 +14,7 @@ mod manual;
 mod many_masters;
 mod proxies;
 mod proxy_faults;
+mod readers;
 mod tools;
 mod waiting;
 mod web_sites;

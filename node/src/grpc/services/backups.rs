@@ -22,7 +22,7 @@ pub(super) type TakeBackupStream = feed::Responses<v1::TakeBackupResponse>;
 pub(super) async fn take_backup(
     call: Call,
     request: v1::TakeBackupRequest,
-) -> Result<TakeBackupStream> {
+) -> Result<tonic::Response<TakeBackupStream>> {
     call.read(request.read).await?;
     let permit =
         AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;

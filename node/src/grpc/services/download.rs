@@ -31,7 +31,7 @@ pub(super) type ListStoredObjectsStream = feed::Responses<v1::ListStoredObjectsR
 pub(super) async fn load_objects(
     call: Call,
     request: v1::LoadObjectsRequest,
-) -> Result<LoadObjectsStream> {
+) -> Result<tonic::Response<LoadObjectsStream>> {
     call.read(request.read).await?;
     // This state is at least as new as the one that was read above. The pin keeps the state's object bodies on disk.
     let (state, pin) = call.node.applied.pinned();
@@ -44,7 +44,7 @@ pub(super) async fn load_objects(
 pub(super) async fn list_stored_objects(
     call: Call,
     request: v1::ListStoredObjectsRequest,
-) -> Result<ListStoredObjectsStream> {
+) -> Result<tonic::Response<ListStoredObjectsStream>> {
     let state = call.read(request.read).await?;
     Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
 }

@@ -21,7 +21,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 pub(super) type ExportStream = feed::Responses<v1::ExportResponse>;
 
-pub(super) async fn export(call: Call, request: v1::ExportRequest) -> Result<ExportStream> {
+pub(super) async fn export(
+    call: Call,
+    request: v1::ExportRequest,
+) -> Result<tonic::Response<ExportStream>> {
     let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
     Ok(feed::stream(call.node, "export", |feed| send_rows(feed, state, namespace)))
 }

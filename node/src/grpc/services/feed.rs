@@ -1,41 +1,50 @@
-//! Streaming responses for exports, listings, loads, backups, watches and `/v1/state/follow`. A spawned task produces
-//! each stream.
+//! Streaming responses for exports, listings, loads, backups and watches. A spawned task produces each stream.
 //!
-//! The task hands the connection one response at a time. If the client leaves a response unread for too long, the task
-//! ends the stream, so that no client can keep an old snapshot in memory. The client then gets the responses already
-//! sent, followed by the error. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. If
-//! a whole stream fits into these buffers, a slow client is never cut off.
+//! The task encodes each response, and sends it through an [`Outlet`]. If the client reads nothing for too long, the
+//! task ends the stream, so that no client can keep an old snapshot in memory. The client then gets the responses
+//! already sent, followed by the error. If a whole stream fits into the HTTP/2 window and the buffers of both ends, a
+//! slow client is never cut off.
+//!
+//! tonic does not encode these responses, because it would keep a buffer of the largest one for as long as the stream
+//! lasts. A service gives it an empty stream, and [`body_of`] replaces that.
 
-use std::sync::Arc;
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
-use futures::stream::{BoxStream, StreamExt as _};
+use axum::body::Body;
+use axum::http::{Extensions, HeaderMap};
+use futures::stream::{self, Empty};
 use holdfast_machine::State;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use hyper::body::Frame;
+use tonic::{Response, Status};
 
 use crate::grpc::call::{Header, Result};
+use crate::grpc::outlet::{Outlet, Unsent};
 use crate::request::budget::Share;
 use crate::request::node::Node;
-use crate::runtime;
+use crate::runtime::{self, locked};
 
-/// How long a reader may leave a response unread before the node ends the stream.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// Target size of a response in bytes, large enough to use frames efficiently.
 const RESPONSE_BYTES: usize = 256 << 10;
+/// The size of a gRPC message's prefix: a byte that says "not compressed", and the length.
+const PREFIX_BYTES: usize = 5;
 
-/// The receiving end of a response stream, which a service returns to tonic.
-pub(crate) type Responses<T> = BoxStream<'static, Result<T>>;
+/// The stream that a service returns to tonic.
+pub(crate) type Responses<T> = Empty<Result<T>>;
+
+/// The real body, in the extensions of the response.
+#[derive(Clone)]
+struct Fed(Arc<Mutex<Option<Body>>>);
 
 /// The sending end of a stream.
 pub(crate) struct Feed<T> {
     pub(crate) node: Arc<Node>,
     /// The kind of stream, such as "backup". It appears in the error for a client that reads too slowly.
     what: &'static str,
-    responses: mpsc::Sender<Result<(T, Share)>>,
+    outlet: Arc<Outlet>,
     has_begun: AtomicBool,
+    responses: PhantomData<fn(T)>,
 }
 
 /// Packs items into responses of about [`RESPONSE_BYTES`].
@@ -51,27 +60,34 @@ pub(super) struct Batches<'a, T, I> {
 type Pack<T, I> = fn(Header, Vec<I>, bool) -> T;
 
 /// Spawns `run` to produce a stream's responses. If `run` fails, the stream ends with that error.
-pub(crate) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
+pub(crate) fn stream<T, F: Future<Output = Result<()>> + Send + 'static>(
     node: Arc<Node>,
     what: &'static str,
     run: impl FnOnce(Feed<T>) -> F,
-) -> Responses<T> {
-    // The channel has two slots: one for a response, and one that is kept free for an error that ends the stream.
-    let (responses, taken) = mpsc::channel(2);
+) -> Response<Responses<T>> {
+    let (outlet, body) = Outlet::open(&node.budget);
+    let (outlet, has_begun) = (Arc::new(outlet), AtomicBool::new(false));
     let fed =
-        run(Feed { node, what, responses: responses.clone(), has_begun: AtomicBool::new(false) });
+        run(Feed { node, what, outlet: Arc::clone(&outlet), has_begun, responses: PhantomData });
     runtime::spawn(async move {
-        if let Err(status) = fed.await {
-            // The send fails only if the reader has gone.
-            let _ = responses.try_send(Err(status));
-        }
+        let (status, mut trailers) =
+            (fed.await.err().unwrap_or_else(|| Status::ok("")), HeaderMap::new());
+        status.add_header(&mut trailers).expect("a status encodes its message and its details");
+        outlet.end(Frame::trailers(trailers));
     });
-    ReceiverStream::new(taken).map(|sent| sent.map(|(response, _share)| response)).boxed()
+    let mut response = Response::new(stream::empty());
+    response.extensions_mut().insert(Fed(Arc::new(Mutex::new(Some(body)))));
+    response
+}
+
+/// Takes the body of a response that [`stream()`] has made; `None` for any other response.
+pub(crate) fn body_of(response: &mut Extensions) -> Option<Body> {
+    locked(&response.remove::<Fed>()?.0).take()
 }
 
 impl<T: prost::Message> Feed<T> {
-    /// Sends a response once the reader has taken the previous one. The budget refuses only the first response, so that
-    /// a burst of other requests does not end a backup halfway.
+    /// Sends a response at the pace of the reader. The budget refuses only the first response, so that a burst of other
+    /// requests does not end a backup halfway.
     pub(super) async fn send(&self, response: T) -> Result<()> {
         let share = match self.has_begun.swap(true, Ordering::Relaxed) {
             true => self.node.budget.overdraw(response.encoded_len()),
@@ -80,23 +96,28 @@ impl<T: prost::Message> Feed<T> {
         self.send_or(response, share, || self.node.cut_off(self.what)).await
     }
 
-    /// Sends a response that has its share. Returns the error from `slow` if the client does not read in time.
-    pub(crate) async fn send_or(
+    /// Sends a response that has its share. Returns the error from `slow` if the client has stopped reading.
+    pub(super) async fn send_or(
         &self,
         response: T,
         share: Share,
         slow: impl FnOnce() -> Status,
     ) -> Result<()> {
-        let slots =
-            runtime::until(runtime::now() + UNREAD_MAX, self.responses.reserve_many(2)).await;
-        let slot = slots.ok_or_else(slow)?.ok().and_then(|mut slots| slots.next());
-        slot.ok_or_else(reader_gone)?.send(Ok((response, share)));
-        Ok(())
+        let length = response.encoded_len();
+        let mut message = Vec::with_capacity(PREFIX_BYTES + length);
+        message.push(0);
+        message.extend(u32::try_from(length).expect("a response is far below 4 GiB").to_be_bytes());
+        response.encode(&mut message).expect("a vector grows");
+        drop(response);
+        self.outlet.send(share.tie_to(message.into()), || ()).await.map_err(|unsent| match unsent {
+            Unsent::Gone => reader_gone(),
+            Unsent::Stalled => slow(),
+        })
     }
 
     /// Waits until the client has cancelled the call or disconnected.
-    pub(crate) async fn closed(&self) -> Status {
-        self.responses.closed().await;
+    pub(super) async fn closed(&self) -> Status {
+        self.outlet.closed().await;
         reader_gone()
     }
 
@@ -130,6 +151,6 @@ impl<T: prost::Message, I: prost::Message> Batches<'_, T, I> {
     }
 }
 
-fn reader_gone() -> Status {
+pub(crate) fn reader_gone() -> Status {
     Status::cancelled("the reader has gone")
 }

@@ -69,7 +69,7 @@ pub(super) async fn commit(call: Call, request: v1::CommitRequest) -> Result<v1:
 pub(super) async fn list_variables(
     call: Call,
     request: v1::ListVariablesRequest,
-) -> Result<ListVariablesStream> {
+) -> Result<tonic::Response<ListVariablesStream>> {
     let state = call.read(request.read).await?;
     Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
 }

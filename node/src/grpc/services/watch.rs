@@ -1,7 +1,7 @@
 //! The service `Watch`.
 //!
 //! Each stream has a task that reads from a [`Watch`] and sends through a [`Feed`]. If a client stops reading, the node
-//! buffers only one response plus the stream's HTTP/2 window, and ends the stream after a timeout.
+//! holds only one response, and ends the stream after a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,10 @@ const OVERLOADED_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
 
-pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<WatchStream> {
+pub(super) async fn watch(
+    call: Call,
+    request: v1::WatchRequest,
+) -> Result<tonic::Response<WatchStream>> {
     let node = &call.node;
     let namespace = namespace(request.namespace).into();
     let mut filters =

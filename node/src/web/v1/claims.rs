@@ -28,7 +28,7 @@ use serde_json::json;
 use super::call::Call;
 use super::error::{Error, Result};
 use super::turn::{Lease, Progress, Standing, Turn};
-use super::wait::{self, Subject};
+use super::wait::{self, Subject, Waiter};
 use super::{answer, query};
 use crate::monitoring::schema::number;
 use crate::runtime::{self, Instant};
@@ -53,7 +53,7 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     if standing.master.is_none() {
         query::refuse_stray("master", &turn.master)?;
     }
-    let _place = end.map(|_| call.begin_waiting()).transpose()?;
+    let _place = end.map(|_| call.begin_waiting(Waiter::Contender)).transpose()?;
     let lease = lease(&turn, standing, ttl_ms, end).await.map_err(reworded)?;
     claim(&turn, lease, end).await.map_err(|error| reworded(leaving_a_lease(error)))
 }

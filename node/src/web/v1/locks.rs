@@ -23,7 +23,7 @@ use super::answer::{self, Page};
 use super::call::{Api, Call, Written};
 use super::error::{Error, Result};
 use super::query::{self, Query};
-use super::wait::{self, Subject};
+use super::wait::{self, Subject, Waiter};
 use crate::grpc::access::guard::Check;
 use crate::monitoring::namespaces::withheld_why;
 use crate::monitoring::schema::{self, number};
@@ -82,7 +82,7 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     let request = v1::AcquireRequest { namespace, name, ..Default::default() };
     call.pass(call.rule("Acquire", &request).as_ref()).await?;
     let (waits, end) = (!wait.is_zero(), runtime::now() + wait);
-    let _place = waits.then(|| call.begin_waiting()).transpose()?;
+    let _place = waits.then(|| call.begin_waiting(Waiter::Contender)).transpose()?;
     let requester = Requester { host, pid: 0, label };
     let written =
         call.write(target.write(LockWrite::Take { want, ttl_ms, waits, requester })).await?;

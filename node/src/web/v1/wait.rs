@@ -36,11 +36,24 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const WAITING_MAX: usize = 4096;
 /// One request may wait for each this many bytes of the memory limit. With its connection, it takes about a quarter.
 const MEMORY_BYTES_EACH: u64 = 128 << 10;
+/// For each this many places, there is a further one that readers never get.
+const PLACES_PER_RESERVED: usize = 4;
 
 /// Limits how many requests wait for a change or a lock at once.
 pub(super) struct Waiting {
     places: Arc<Semaphore>,
+    /// The further places for those that wait for a claim or a lock.
+    reserved: Arc<Semaphore>,
     max: usize,
+}
+
+/// Who waits.
+#[derive(Clone, Copy)]
+pub(super) enum Waiter {
+    /// A consumer, or a read that waits for a change.
+    Reader,
+    /// A master, or a caller that wants a lock.
+    Contender,
 }
 
 /// What a request waits for.
@@ -96,7 +109,8 @@ pub(super) async fn view(
     if let Some(mut cursor) = cursor {
         // Both would hold memory for as long as the request waits.
         drop((state, shared));
-        let (_place, end) = (call.begin_waiting()?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
+        let (_place, end) =
+            (call.begin_waiting(Waiter::Reader)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
         has_changed = subject.changes(call, &mut cursor, end).await?;
         // Any answer that has the change, and is newer than the first read, was true while this request ran.
         revision_min = has_changed.then_some(cursor.max(first + 1));
@@ -121,16 +135,21 @@ impl Waiting {
     pub(super) fn new(memory_limit_bytes: Option<u64>) -> Waiting {
         let fit = memory_limit_bytes.and_then(|it| usize::try_from(it / MEMORY_BYTES_EACH).ok());
         let max = fit.unwrap_or(WAITING_MAX).min(WAITING_MAX);
-        Waiting { places: Arc::new(Semaphore::new(max)), max }
+        let reserved = Arc::new(Semaphore::new(max / PLACES_PER_RESERVED));
+        Waiting { places: Arc::new(Semaphore::new(max)), reserved, max }
     }
 
     /// Takes the permit that a request needs in order to wait. Fails if too many requests are already waiting.
-    pub(super) fn place(&self) -> Result<OwnedSemaphorePermit> {
+    pub(super) fn place(&self, waiter: Waiter) -> Result<OwnedSemaphorePermit> {
+        let max = match waiter {
+            Waiter::Reader => self.max,
+            Waiter::Contender => match Arc::clone(&self.reserved).try_acquire_owned() {
+                Ok(place) => return Ok(place),
+                Err(_) => self.max + self.max / PLACES_PER_RESERVED,
+            },
+        };
         Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
-            Error::overloaded(format!(
-                "{} requests are already waiting (the limit)",
-                grouped(self.max)
-            ))
+            Error::overloaded(format!("{} requests are already waiting (the limit)", grouped(max)))
         })
     }
 }

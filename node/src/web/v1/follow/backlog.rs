@@ -1,6 +1,10 @@
 //! The keys that a consumer lacks, in the order of their revisions. Their values stay in the state.
 
 use holdfast_machine::{Fault, State, values};
+use tonic::Status;
+
+use crate::request::budget::{Budget, Share};
+use crate::request::node::Node;
 
 /// Keys, sorted by the revision that wrote their values.
 pub(super) struct Backlog {
@@ -13,6 +17,27 @@ struct Key {
     revision: u64,
     start: usize,
     end: usize,
+}
+
+/// Takes the share that an object's backlog may need, so that a refusal comes before the whole object is read.
+pub(super) fn reserve(
+    node: &Node,
+    state: &State,
+    namespace: &str,
+    object: i64,
+) -> Result<Share, Status> {
+    let first_page = || node.checked(values::list(state, namespace, object, "", 0));
+    if !node.budget.is_limited() || !first_page()?.is_some_and(|page| page.more) {
+        return Ok(node.budget.empty());
+    }
+    // A key takes less than twice the bytes of its row.
+    let most = usize::try_from(2 * state.usage_of(namespace).bytes()).unwrap_or(usize::MAX);
+    node.share(counted(most, &node.budget))
+}
+
+/// What a backlog counts for. An object of any size can be followed: two huge backlogs fit, and leave room for values.
+fn counted(bytes: usize, budget: &Budget) -> usize {
+    bytes.min(budget.bytes_max() / 5 * 2)
 }
 
 impl Backlog {
@@ -39,9 +64,11 @@ impl Backlog {
         Ok(Backlog { names, keys })
     }
 
-    /// The memory that it takes.
-    pub(super) fn bytes(&self) -> usize {
-        self.names.len() + size_of_val(&self.keys[..])
+    /// Replaces the estimate in `share` by the memory that the backlog takes.
+    pub(super) fn settle(&self, node: &Node, share: &mut Share) -> Result<(), Status> {
+        let bytes = counted(self.names.len() + size_of_val(&self.keys[..]), &node.budget);
+        share.shrink_to(bytes);
+        share.grow_to(bytes).map_err(|over| node.over_budget(&over))
     }
 
     /// Each revision with its keys, oldest first.

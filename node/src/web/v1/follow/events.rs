@@ -13,9 +13,14 @@ pub(super) struct Events {
     text: Vec<u8>,
 }
 
-/// A line that consumers ignore. `text` must have no line break.
+/// JSON allows these in a string, but line readers such as Python's `splitlines` end a line at them.
+const LINE_BREAKS: [(char, &str); 3] =
+    [('\u{85}', "\\u0085"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
+
+/// A line that consumers ignore. `text` must have no line break. No blank line follows, because some clients would make
+/// an event of it.
 pub(super) fn comment(text: &str) -> Bytes {
-    format!(": {text}\n\n").into()
+    format!(": {text}\n").into()
 }
 
 impl Events {
@@ -31,7 +36,14 @@ impl Events {
             self.text.extend_from_slice(part.as_bytes());
         }
         let batch = Batch::new(revision, &cursor, after_gap, values.iter().copied());
+        let start = self.text.len();
         serde_json::to_writer(&mut self.text, &batch).expect("a batch has only texts as keys");
+        if !self.text[start..].is_ascii() {
+            let json = String::from_utf8(self.text.split_off(start)).expect("JSON is UTF-8");
+            let json =
+                LINE_BREAKS.iter().fold(json, |json, (raw, escaped)| json.replace(*raw, escaped));
+            self.text.extend_from_slice(json.as_bytes());
+        }
         self.text.extend_from_slice(b"\n\n");
     }
 
@@ -40,6 +52,7 @@ impl Events {
     }
 
     pub(super) fn take(&mut self) -> Bytes {
-        std::mem::take(&mut self.text).into()
+        // The budget counts the length, so keep no spare capacity.
+        std::mem::take(&mut self.text).into_boxed_slice().into()
     }
 }

@@ -8,16 +8,20 @@ use axum::body::Bytes;
 use holdfast_machine::values::Event::{Deleted, ObjectCreated, Put};
 use holdfast_machine::{Event, State, values};
 use holdfast_proto::cursor::Cursors;
+use hyper::body::Frame;
 use tonic::Status;
 
 use super::backlog::Backlog;
 use super::events::{self, Events};
 use crate::grpc::access::link::Link;
-use crate::grpc::services::feed::Feed;
+use crate::grpc::outlet::{Outlet, Unsent};
+use crate::grpc::services::feed::reader_gone;
 use crate::grpc::services::watched_ids::WatchedIds;
-use crate::grpc::status::WatchEnded;
+use crate::grpc::status::{WatchEnded, cause_of};
 use crate::raft::history::Run;
 use crate::raft::history::watchers::{Filter, Kind};
+use crate::request::budget::Share;
+use crate::request::node::Node;
 use crate::request::watch::{Step, Watch};
 use crate::runtime::lanes::LISTS;
 use crate::runtime::{self, Instant};
@@ -25,7 +29,7 @@ use crate::web::v1::object::ObjectName;
 
 /// Time between comments. The manual promises 5 s, which leaves room for a busy node.
 const COMMENT_EVERY: Duration = Duration::from_secs(3);
-/// An HTTP/1 connection is closed this long after its last comment. That is longer than a reader may hold a comment up.
+/// An HTTP/1 connection is closed this long after its last progress. That is longer than a reader may hold a comment up.
 const CONNECTION_MAX: Duration = Duration::from_secs(20);
 /// Events are sent once they have this many bytes. Those of small values then stay below what the budget counts, so a
 /// consumer advances even while the budget is used up.
@@ -39,13 +43,14 @@ pub(super) enum Start {
     /// With the first write to an object that does not exist yet.
     Absent { object: ObjectName, newest: u64 },
     /// With the values of `state` that were written after a revision; all of them if that is 0.
-    Backlog { id: i64, state: State, after: u64 },
+    Backlog { id: i64, state: State, after: u64, share: Share },
     /// With the changes after a revision that the node's history still has.
     History { id: i64, after: u64, newest: u64 },
 }
 
 pub(super) struct Follower {
-    feed: Feed<Bytes>,
+    node: Arc<Node>,
+    outlet: Outlet,
     link: Arc<Link>,
     cluster: String,
     namespace: Arc<str>,
@@ -54,24 +59,31 @@ pub(super) struct Follower {
 
 impl Follower {
     pub(super) fn new(
-        feed: Feed<Bytes>,
+        node: Arc<Node>,
+        outlet: Outlet,
         link: Arc<Link>,
         cluster: String,
         namespace: Arc<str>,
     ) -> Follower {
-        Follower { feed, link, cluster, namespace, comment_due: runtime::now() }
+        Follower { node, outlet, link, cluster, namespace, comment_due: runtime::now() }
     }
 
-    /// Runs until the stream ends, and returns why.
-    pub(super) async fn run(mut self, start: Start) -> Result<()> {
+    /// Runs until the stream ends, and tells the consumer why.
+    pub(super) async fn run(mut self, start: Start) {
+        let Err(end) = self.follow(start).await;
+        let last_words = events::comment(&format!("the stream ends: {}", cause_of(&end)));
+        self.outlet.end(Frame::data(last_words));
+    }
+
+    async fn follow(&mut self, start: Start) -> Result<!> {
         let (id, after, newest) = match start {
             Start::Absent { object, newest } => {
                 let (id, created) = self.creation(&object, newest).await?;
                 (id, created - 1, created)
             }
-            Start::Backlog { id, state, after } => {
+            Start::Backlog { id, state, after, share } => {
                 let newest = state.header().revision;
-                self.send_backlog(id, state, after).await?;
+                self.send_backlog(id, state, after, share).await?;
                 (id, newest, newest)
             }
             Start::History { id, after, newest } => (id, after, newest),
@@ -82,10 +94,10 @@ impl Follower {
     /// Waits for an object to be created after a revision. Returns its id, and the revision that created it.
     async fn creation(&mut self, wanted: &ObjectName, after: u64) -> Result<(i64, u64)> {
         let filters = vec![Filter::all(&self.namespace, Kind::State)];
-        let mut watch = Watch::new(&self.feed.node.applied, filters, after);
+        let mut watch = Watch::new(&self.node.applied, filters, after);
         loop {
             for revision in self.next(&mut watch).await?.revisions {
-                for event in self.feed.node.checked(revision.events())? {
+                for event in self.node.checked(revision.events())? {
                     if let Event::State(ObjectCreated { object, name, class_name, .. }) = event
                         && (name, class_name) == (&wanted.name, &wanted.class)
                         && watch.passes(event)
@@ -97,13 +109,18 @@ impl Follower {
         }
     }
 
-    async fn send_backlog(&mut self, id: i64, state: State, after: u64) -> Result<()> {
-        let (node, namespace) = (Arc::clone(&self.feed.node), Arc::clone(&self.namespace));
+    async fn send_backlog(
+        &mut self,
+        id: i64,
+        state: State,
+        after: u64,
+        mut share: Share,
+    ) -> Result<()> {
+        let (node, namespace) = (Arc::clone(&self.node), Arc::clone(&self.namespace));
         let snapshot = state.clone();
         let sort = LISTS.run(async move {
             let backlog = node.checked(Backlog::of(&snapshot, &namespace, id, after))?;
-            // An object of any size can be followed: two huge backlogs fit, and leave room for their values.
-            let share = node.share(backlog.bytes().min(node.budget.bytes_max() / 5 * 2))?;
+            backlog.settle(&node, &mut share)?;
             Ok::<_, Status>((backlog, share))
         });
         let (backlog, _share) = self.commenting(sort).await??;
@@ -112,8 +129,7 @@ impl Follower {
         for (revision, keys) in backlog.revisions() {
             let mut batch = Vec::with_capacity(keys.len());
             for key in keys {
-                let found =
-                    self.feed.node.checked(values::get(&state, &self.namespace, id, key))?;
+                let found = self.node.checked(values::get(&state, &self.namespace, id, key))?;
                 batch.push((key, found.map(|found| found.value)));
             }
             events.add(revision, &batch);
@@ -126,15 +142,15 @@ impl Follower {
     }
 
     /// Sends the changes after a revision. The object is known to exist at revision `newest`.
-    async fn send_changes(&mut self, id: i64, after: u64, newest: u64) -> Result<()> {
+    async fn send_changes(&mut self, id: i64, after: u64, newest: u64) -> Result<!> {
         let values = Filter { id: id.cast_unsigned(), ..Filter::all(&self.namespace, Kind::State) };
         let (mut filters, mut events) = (vec![values], self.events(id));
         let ids = WatchedIds::add_to(&mut filters);
-        let mut watch = Watch::new(&self.feed.node.applied, filters, after);
+        let mut watch = Watch::new(&self.node.applied, filters, after);
         loop {
             for revision in self.next(&mut watch).await?.revisions {
                 let (mut batch, mut removed) = (Vec::new(), None);
-                let all = self.feed.node.checked(revision.events())?;
+                let all = self.node.checked(revision.events())?;
                 for event in all.iter().filter(|event| watch.passes(event)) {
                     if let Event::State(Put { name, value, .. }) = event {
                         batch.push((name.as_str(), Some(&value[..])));
@@ -150,7 +166,7 @@ impl Follower {
                 }
                 if let Some(id) = removed {
                     self.send_from(1, &mut events).await?;
-                    return Err(self.feed.node.refused(&id.unknown(), revision.number));
+                    return Err(self.node.refused(&id.unknown(), revision.number));
                 }
                 self.send_from(PART_BYTES, &mut events).await?;
             }
@@ -163,16 +179,16 @@ impl Follower {
         // Stepping through a long history of other objects never waits.
         tokio::task::coop::consume_budget().await;
         let ended = loop {
-            let check_in = self.feed.node.stale_check_in();
+            let check_in = self.node.stale_check_in();
             match self.commenting(watch.next(check_in)).await? {
                 Step::Changes(run) => return Ok(run),
-                Step::Idle if self.feed.node.is_stale() => break WatchEnded::OutOfTouch,
+                Step::Idle if self.node.is_stale() => break WatchEnded::OutOfTouch,
                 Step::Idle => {}
                 Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
                 Step::Stopping => break WatchEnded::Stopping,
             }
         };
-        Err(self.feed.node.watch_ended(ended))
+        Err(self.node.watch_ended(ended))
     }
 
     /// Waits for `work`, and sends the comments that are due meanwhile. Fails if the reader leaves.
@@ -187,7 +203,7 @@ impl Follower {
                         return Ok(done);
                     }
                 }
-                gone = self.feed.closed() => return Err(gone),
+                () = self.outlet.closed() => return Err(reader_gone()),
             }
         }
     }
@@ -204,19 +220,25 @@ impl Follower {
     async fn comment_if_due(&mut self) -> Result<()> {
         if runtime::now() >= self.comment_due {
             self.send(events::comment("alive")).await?;
-            let now = runtime::now();
-            self.comment_due = now + COMMENT_EVERY;
-            self.link.stay_until(now + CONNECTION_MAX);
+            self.comment_due = runtime::now() + COMMENT_EVERY;
+            self.keep_connection();
         }
         Ok(())
     }
 
     async fn send(&self, text: Bytes) -> Result<()> {
-        let node = &self.feed.node;
+        let node = &self.node;
         // A revision cannot be split. Even a huge one must fit beside a huge backlog.
         let share = node.share(text.len().min(node.budget.bytes_max() / 5 * 3))?;
-        let slow = || node.cut_off("follow");
-        self.feed.send_or(share.tie_to(text), node.budget.empty(), slow).await
+        let sent = self.outlet.send(share.tie_to(text), || self.keep_connection()).await;
+        sent.map_err(|unsent| match unsent {
+            Unsent::Gone => reader_gone(),
+            Unsent::Stalled => node.cut_off("follow"),
+        })
+    }
+
+    fn keep_connection(&self) {
+        self.link.stay_until(runtime::now() + CONNECTION_MAX);
     }
 
     fn events(&self, id: i64) -> Events {

@@ -23,9 +23,10 @@ mod follower;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::ACCEPT;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
-use futures::StreamExt as _;
 use holdfast_machine::State;
 use holdfast_proto::cursor::{Cursors, Refused};
 use holdfast_proto::stray;
@@ -35,9 +36,10 @@ use super::answer;
 use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
+use super::wait::Waiter;
 use crate::grpc::access::link::Link;
-use crate::grpc::services::feed;
-use crate::grpc::status::cause_of;
+use crate::grpc::outlet::Outlet;
+use crate::runtime;
 use follower::{Follower, Start};
 
 const START_AGAIN: &str = "follow without after and Last-Event-ID to get all present values again";
@@ -48,39 +50,62 @@ pub(super) async fn get(call: Call) -> Result<Response> {
     let state = call.read(call.rule("ListState", &request).as_ref()).await?;
     let cluster = call.node().header_of(&state).cluster_id;
     let start = start(&call, &cluster, object, state)?;
-    let place = call.begin_waiting()?;
+    let place = call.begin_waiting(Waiter::Reader)?;
     let link = call.head.extensions.get::<Arc<Link>>().cloned();
-    let (link, namespace) =
-        (link.expect("every connection has a link"), call.namespace.as_str().into());
-    let events = feed::stream(Arc::clone(&call.api.node), "follow", |feed| async move {
+    let (node, link) = (Arc::clone(&call.api.node), link.expect("every connection has a link"));
+    let (outlet, events) = Outlet::open(&node.budget);
+    let follower = Follower::new(node, outlet, link, cluster, call.namespace.as_str().into());
+    runtime::spawn(async move {
         let _place = place;
-        Follower::new(feed, link, cluster, namespace).run(start).await
+        follower.run(start).await;
     });
-    let events = events.map(|event| {
-        let last_words = |end| events::comment(&format!("the stream ends: {}", cause_of(&end)));
-        Ok::<_, !>(event.unwrap_or_else(last_words))
-    });
-    let mut response = answer::typed("text/event-stream", Body::from_stream(events));
+    Ok(stream(events))
+}
+
+/// Whether a request comes from a client that gives up for good after any status but 200 (HTML Standard, 9.2.3).
+pub(in crate::web) fn is_event_source(request: &Request) -> bool {
+    let mut accepted = request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+    request.uri().path() == "/v1/state/follow"
+        && accepted.any(|kinds| kinds.to_ascii_lowercase().contains("text/event-stream"))
+}
+
+/// Turns an error that will pass into a stream that tells of it, and ends.
+pub(in crate::web) async fn keep_reconnecting(response: Response) -> Response {
+    if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return response;
+    }
+    // The error is one line of JSON. No blank line follows `retry`, because some clients would make an event of it.
+    let error = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+    let error = error.expect("an error's body is in memory");
+    stream([&b": "[..], &error, b"retry: 1000\n"].concat().into())
+}
+
+fn stream(events: Body) -> Response {
+    let mut response = answer::typed("text/event-stream; charset=utf-8", events);
     // nginx would otherwise hold events back until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    response
 }
 
 /// Where the stream begins. Refuses a cursor that is not one of this object.
 fn start(call: &Call, cluster: &str, object: ObjectName, state: State) -> Result<Start> {
     let newest = state.header().revision;
+    let backlog = |id, state, after| {
+        let share = backlog::reserve(call.node(), &state, &call.namespace, id)?;
+        Ok(Start::Backlog { id, state, after, share })
+    };
     match (call.object_id(&object, &state)?, cursor(call)) {
         (None, None) => Ok(Start::Absent { object, newest }),
         (None, Some(_)) => {
             Err(Error::absent(format!("object {object} does not exist"), START_AGAIN))
         }
-        (Some(id), None) => Ok(Start::Backlog { id, state, after: 0 }),
+        (Some(id), None) => backlog(id, state, 0),
         (Some(id), Some(cursor)) => {
             let after = Cursors::new(cluster, &call.namespace, id).revision_of(&cursor, newest)?;
-            Ok(match call.node().applied.changes_behind(after, 0) {
-                Ok(_) => Start::History { id, after, newest },
-                Err(_) => Start::Backlog { id, state, after },
-            })
+            match call.node().applied.changes_behind(after, 0) {
+                Ok(_) => Ok(Start::History { id, after, newest }),
+                Err(_) => backlog(id, state, after),
+            }
         }
     }
 }
