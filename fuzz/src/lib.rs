@@ -14,6 +14,8 @@ pub mod rows;
 #[path = "../../machine/tests/released"]
 mod released {
     pub(crate) mod commands;
+    mod commits;
+    mod fences;
     mod keyed;
     mod replies;
 }
