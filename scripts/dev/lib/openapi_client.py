@@ -78,6 +78,20 @@ def update_an_absent_value() -> None:
     print("ok: a generated client keeps a rival's value after a 404")
 
 
+def commit_two_values() -> None:
+    """Commits a value with its cursor, and is told which expectation fails the second time."""
+    steps = [
+        {"op": "expect", "object": "generated", "key": "cursor", "mod_revision": None},
+        {"op": "put", "object": "generated", "key": "cursor", "value": "1"},
+        {"op": "put", "object": "effects", "key": "k", "value": {"a": 1}, "expire": "30d"},
+    ]
+    body = import_module("generated.models").Commit.from_dict({"steps": steps})
+    revision = call("commit_values", body=body).revision
+    failed = call("commit_values", 412, body=body).failed
+    assert [(it.step, it.mod_revision) for it in failed] == [(0, revision)]
+    print("ok: a generated client commits two values once")
+
+
 def follow_an_object() -> None:
     """Generated calls read an answer to its end, so a stream needs the HTTP client below them."""
     call("put_value", 201, object_="followed", key="k", body=1)
@@ -95,4 +109,5 @@ if __name__ == "__main__":
     use_a_lock()
     be_a_master()
     update_an_absent_value()
+    commit_two_values()
     follow_an_object()
