@@ -6,6 +6,7 @@ mod exclusive;
 mod expiring;
 mod locks;
 mod masters;
+pub(crate) mod movers;
 mod nested;
 mod readers;
 pub(crate) mod removers;
@@ -95,6 +96,7 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
         shared.start(55 + number, random, expiring::write);
+        shared.start(65 + number, random, movers::move_items);
         shared.start(REMOVERS_FROM + number, random, removers::remove);
         // With the deliberate bug `RevisionPerEntry`, two uploads could get the same id. A node would then fail and end
         // the simulation before another check could detect the bug. So start no upload clients in that case.

@@ -5,6 +5,7 @@
 //! nodes. The invariant returns the violations that it finds.
 
 mod acknowledged_writes_survive;
+mod commits_are_whole;
 mod committed_by_a_majority;
 mod connected_majority_serves;
 mod ended_leases_stay_ended;
@@ -77,6 +78,7 @@ macro_rules! invariants {
 
 invariants![
     acknowledged_writes_survive,
+    commits_are_whole,
     committed_by_a_majority,
     connected_majority_serves,
     ended_leases_stay_ended,

@@ -49,7 +49,13 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut broken = Vec::new();
     for (revision, events) in history.events() {
         for event in events {
-            let Event::State(values::Event::Put { name, value, .. }) = event else { continue };
+            let Event::State(values::Event::Put { object, name, value, .. }) = event else {
+                continue;
+            };
+            // `commits_are_whole` checks the other objects.
+            if *object != history.object {
+                continue;
+            }
             let Some(writes) = writes.get_mut(&(name.as_str(), &**value)) else {
                 let text = String::from_utf8_lossy(value);
                 if !text.is_empty() && name != "last" {
