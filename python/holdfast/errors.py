@@ -257,11 +257,7 @@ class StaleFence(Refused):
 
 
 class SourceRemoved(StaleFence, NotFound):
-    """The change source in the fence of the write does not exist, so its claim has ended.
-
-    From feature level 7 on, the fence of a removed change source gets a plain ``StaleFence``, and
-    only an id that was never issued gets this error.
-    """
+    """The change source in the fence of the write does not exist, so its claim has ended."""
 
 
 class CreationLost(Refused):

@@ -7,7 +7,7 @@ use crate::base::limits::FENCES_MAX;
 #[cfg(feature = "plant")]
 use crate::base::plant::{self, Plant};
 use crate::base::refusal::{Field, Refusal, check_bounds, check_id, check_name};
-use crate::base::table::{Counter, View};
+use crate::base::table::View;
 use crate::connectors::ownership::changesources;
 use crate::connectors::ownership::locks::{self, Fate};
 
@@ -76,15 +76,10 @@ fn check_claim(
     nth: u64,
     claim: changesources::Fence,
 ) -> Result<(), Stop> {
-    let changesources::Fence { changesource, token } = claim;
     match changesources::check_fence(view, namespace, claim) {
-        // An id that was issued belongs to a removed change source, whose claims have ended with it.
-        Err(Stop::Refused(unknown @ Refusal::UnknownChangeSource { .. }))
-            if changesource.cast_unsigned() > Counter::ChangeSources.get(view)? =>
-        {
-            Err(unknown.into())
+        Err(Stop::Refused(Refusal::StaleFence { changesource, token })) => {
+            Err(Refusal::ClaimEnded { nth, changesource, token }.into())
         }
-        Err(Stop::Refused(_)) => Err(Refusal::ClaimEnded { nth, changesource, token }.into()),
         checked => checked,
     }
 }

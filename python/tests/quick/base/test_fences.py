@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from holdfast import StaleFence, aio, twisted
+from holdfast import SourceRemoved, StaleFence, aio, twisted
 from holdfast.changesources import LockFence
 from holdfast.client import State
 from holdfast.commit import Step
@@ -154,5 +154,6 @@ def test_the_fence_of_a_removed_source_is_stale(client, object_id):
     Store(client).transact(lambda it: it.put("key", 1))
     for writes, *arguments in views:
         for write in writes.values():
-            with pytest.raises(StaleFence):
+            with pytest.raises(SourceRemoved) as raised:
                 write(*arguments, "key")
+            assert raised.value.reason == "UNKNOWN_CHANGE_SOURCE"

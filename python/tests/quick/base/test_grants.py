@@ -231,8 +231,9 @@ def test_a_pickled_client_inherits_from_the_process_that_loads_it(commands, monk
         write(own)
 
 
-def test_the_refusal_for_an_unknown_source_keeps_its_type(commands):
-    grant = commands.grant("claim", is_live=False, source=str(2**50))
+def test_the_refusal_for_a_removed_source_keeps_its_type(commands, client):
+    grant = commands.grant("claim", is_live=False)
+    client.removal.remove_changesource(int(grant["source"]))
     with commands.enter(grant) as own, pytest.raises(SourceRemoved, match="inherited"):
         write(own)
 
