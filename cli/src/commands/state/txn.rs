@@ -1,6 +1,6 @@
 //! `holdfast state txn`: compares, writes and deletes several values in one commit.
 
-use holdfast_client::{Committed, FailedExpectation, Step};
+use holdfast_client::{Committed, Error, FailedExpectation, Reason, Step};
 use holdfast_node::schema;
 use serde_json::{Value, json};
 
@@ -41,15 +41,37 @@ pub(super) async fn run(
         stray::check_value(connection, &put.object, &put.key).await?;
     }
     let state = fence.state(connection).await?;
-    let answer = connection.call(state.commit(steps.iter().map(|it| it.step.clone()))).await?;
+    let answer = state.commit(steps.iter().map(|it| it.step.clone())).await;
+    if let Some(Named { object, key, .. }) =
+        answer.as_ref().err().and_then(|it| repeated(it, &steps))
+    {
+        return Err(Failure::new(
+            Code::BadRequest,
+            format!("two steps name the key {key} of {object}"),
+        )
+        .help("nothing was written; a commit may expect a key once, and write or delete it once")
+        .field("reason", Reason::DuplicateKey));
+    }
+    let answer = connection.ok(answer).await?;
     output.answer_lines(text(&answer, &steps), || to_json(&answer, &steps));
     Ok(if answer.committed { Exit::Done } else { Exit::No })
+}
+
+/// The step that was refused for its key. The cluster's own message has numbers that do not count comments.
+fn repeated<'a>(error: &Error, steps: &'a [Named]) -> Option<&'a Named> {
+    let Error::Refused { fields, .. } = error else { return None };
+    let nth = fields.get("again").filter(|_| error.known_reason() == Some(Reason::DuplicateKey))?;
+    steps.get(nth.parse::<usize>().ok()?)
 }
 
 fn convert((object, key): (ObjectName, String), action: Action<'_>) -> Outcome<Named> {
     let at = (object.name.as_str(), object.class.as_str());
     let step = match action {
         Action::Expect(revision) => Step::expect(at, &key, revision),
+        Action::Put("") => {
+            return Err(Failure::new(Code::Usage, "a put needs an object, a key and a value")
+                .help(GRAMMAR.steps));
+        }
         Action::Put(text) => put(at, &key, text)?,
         Action::Delete => Step::delete(at, &key),
     };
