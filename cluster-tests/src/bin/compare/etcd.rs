@@ -190,8 +190,35 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
-        let _: Nothing = self.unary("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
+        let _: Nothing = self.unary("/etcdserverpb.KV/Put", PutRequest::of(key, value)).await?;
         Ok(())
+    }
+
+    /// Opens a lease, and writes a key that ends with it.
+    pub(crate) async fn put_expiring(
+        &mut self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        lifetime: Duration,
+    ) -> anyhow::Result<()> {
+        let lease = self.lease(lifetime.as_secs().try_into()?).await?;
+        let _: Nothing =
+            self.unary("/etcdserverpb.KV/Put", PutRequest { key, value, lease }).await?;
+        Ok(())
+    }
+
+    /// Writes `value` to both keys if the first is absent, and returns whether it was.
+    pub(crate) async fn commit(
+        &mut self,
+        keys: [String; 2],
+        value: Vec<u8>,
+    ) -> anyhow::Result<bool> {
+        let compare = vec![unchanged(keys[0].clone().into(), &RangeResponse::default())];
+        let put =
+            |key: String| Op { range: None, put: Some(PutRequest::of(key.into(), value.clone())) };
+        let request = TxnRequest { compare, success: keys.map(put).into(), failure: Vec::new() };
+        let answer: TxnResponse = self.unary("/etcdserverpb.KV/Txn", request).await?;
+        Ok(answer.succeeded)
     }
 
     /// Writes the keys in one transaction.
@@ -199,7 +226,7 @@ impl Client {
         &mut self,
         keys: impl Iterator<Item = (String, Vec<u8>)>,
     ) -> anyhow::Result<()> {
-        let puts = keys.map(|(key, value)| PutRequest { key: key.into(), value });
+        let puts = keys.map(|(key, value)| PutRequest::of(key.into(), value));
         let success = puts.map(|put| Op { range: None, put: Some(put) }).collect();
         let request = TxnRequest { success, ..TxnRequest::default() };
         let _: Nothing = self.unary("/etcdserverpb.KV/Txn", request).await?;
@@ -261,7 +288,7 @@ impl Client {
                 commit
                     .compare
                     .push(unchanged(key.clone().into(), &found.range.unwrap_or_default()));
-                let put = PutRequest { key: key.clone().into(), value: value.clone() };
+                let put = PutRequest::of(key.clone().into(), value.clone());
                 commit.success.push(Op { range: None, put: Some(put) });
             }
         }
@@ -290,10 +317,7 @@ impl Client {
 
     /// Opens a lease, and waits for a lock in etcd's lock service.
     pub(crate) async fn lock(&mut self, name: Vec<u8>) -> anyhow::Result<Held> {
-        let request = LeaseGrantRequest { ttl: LEASE_SECONDS };
-        let lease: LeaseGrantResponse =
-            self.unary("/etcdserverpb.Lease/LeaseGrant", request).await?;
-        let request = LockRequest { name, lease: lease.id };
+        let request = LockRequest { name, lease: self.lease(LEASE_SECONDS).await? };
         let LockResponse { key } = self.unary("/v3lockpb.Lock/Lock", request).await?;
         Ok(Held { client: self.clone(), key })
     }
@@ -308,7 +332,7 @@ impl Client {
             mod_revision: None,
         };
         let read = Op { range: Some(RangeRequest::of(key.clone())), put: None };
-        self.write_if(is_absent, PutRequest { key, value }, read).await?;
+        self.write_if(is_absent, PutRequest::of(key, value), read).await?;
         Ok(())
     }
 
@@ -323,7 +347,7 @@ impl Client {
         loop {
             let is_unchanged = unchanged(key.clone(), &found);
             let value = change(found.kvs.first().map(|old| old.value.as_slice()));
-            let put = PutRequest { key: key.clone(), value };
+            let put = PutRequest::of(key.clone(), value);
             let read = Op { range: Some(read.clone()), put: None };
             match self.write_if(is_unchanged, put, read).await? {
                 None => return Ok(()),
@@ -350,6 +374,13 @@ impl Client {
         }
         let read = answer.responses.into_iter().next().and_then(|response| response.range);
         read.context("etcd did not read").map(Some)
+    }
+
+    async fn lease(&mut self, ttl: i64) -> anyhow::Result<i64> {
+        let request = LeaseGrantRequest { ttl };
+        let lease: LeaseGrantResponse =
+            self.unary("/etcdserverpb.Lease/LeaseGrant", request).await?;
+        Ok(lease.id)
     }
 
     async fn range(&mut self, request: RangeRequest) -> anyhow::Result<RangeResponse> {

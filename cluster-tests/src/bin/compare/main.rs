@@ -8,6 +8,7 @@
 
 mod delays;
 mod etcd;
+mod fenced;
 mod figure;
 mod follow;
 mod idle;
@@ -54,6 +55,10 @@ enum Kind {
     Updates(u64),
     /// The put rate of this many clients, while other keys are being watched.
     Watches(Clients),
+    /// The rate of puts with a lifetime, and its share of the rate of plain ones.
+    Lifetimes(Clients),
+    /// The rate of puts under a lock.
+    Fenced(Clients),
     /// The latency of one reader beside this many writers.
     BusyGet(Clients),
     /// The rate of a workload with this many clients.
@@ -63,7 +68,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 36] = [
+const ROWS: [Row; 39] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
@@ -90,6 +95,9 @@ const ROWS: [Row; 36] = [
     ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(256))),
     ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(64))),
     ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(256))),
+    ("put-expire", "put with a lifetime", Kind::Lifetimes(Clients::apart(64))),
+    ("put-fenced", "fenced put", Kind::Fenced(Clients::apart(64))),
+    ("commit", "commit of two values", Kind::Rate(Workload::Commit, Clients::apart(64))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
     ("get-busy", "get during writes", Kind::BusyGet(Clients::sharing(64))),
@@ -133,7 +141,11 @@ async fn main() -> anyhow::Result<()> {
     let mut failures = 0;
     for &(_, title, kind) in &plan.rows {
         let title = match kind {
-            Kind::Watches(clients) | Kind::BusyGet(clients) | Kind::Rate(_, clients) => {
+            Kind::Watches(clients)
+            | Kind::Lifetimes(clients)
+            | Kind::Fenced(clients)
+            | Kind::BusyGet(clients)
+            | Kind::Rate(_, clients) => {
                 format!("{title}, {clients}")
             }
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
@@ -168,8 +180,9 @@ impl Plan {
                 },
             }
         }
-        let for_etcd =
-            ROWS.into_iter().filter(|row| !matches!(row.2, Kind::Join | Kind::Overwrites));
+        let for_etcd = ROWS
+            .into_iter()
+            .filter(|row| !matches!(row.2, Kind::Fenced(_) | Kind::Join | Kind::Overwrites));
         let rows = names.map_or(Ok(for_etcd.collect()), |names| rows_named(&names))?;
         let duration = Duration::from_secs(numbers.first().copied().unwrap_or(5));
         Ok(Plan { other, duration, rounds: numbers.get(1).copied().unwrap_or(5), rows })
@@ -255,6 +268,8 @@ async fn measure(
         Kind::Join => load::join(system).await,
         Kind::Overwrites => load::overwrites(system).await,
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
+        Kind::Lifetimes(clients) => rates::with_lifetimes(system, clients, round, duration).await,
+        Kind::Fenced(clients) => rates::fenced(system, clients, round, duration).await,
         Kind::BusyGet(writers) => rates::get_beside(system, writers, round, duration).await,
         Kind::Rate(workload, clients) => {
             rates::rate(system, workload, clients, round, duration).await

@@ -8,6 +8,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{Percentiles, cpu_time};
 use tokio::task::JoinSet;
 
+use crate::fenced;
 use crate::figure::{Figure, Unit, millis};
 use crate::system::{Caller, NODES, System, key, value};
 
@@ -15,6 +16,8 @@ use crate::system::{Caller, NODES, System, key, value};
 const KEYS: u64 = 10;
 /// How long clients make calls before the measurement starts.
 const WARM_UP: Duration = Duration::from_millis(500);
+/// Outlasts a run, so that both systems only write.
+const LIFETIME: Duration = Duration::from_secs(3_600);
 const WATCHES: usize = 1_000;
 /// The connections of clients that share them, as the tasks of several programs do.
 const SHARED_CONNECTIONS: u64 = 16;
@@ -66,6 +69,10 @@ pub(crate) enum Workload {
     Put,
     /// Each write has a new, random key.
     PutNew,
+    /// The same with a lifetime. In etcd, each key gets its own lease.
+    PutExpiring,
+    /// Each commit expects that a random key is absent, and writes it and the client's cursor.
+    Commit,
     /// Each write replaces a random one of this many loaded keys.
     Update(u64),
     /// Each client reads its own key, linearizably.
@@ -81,6 +88,15 @@ pub(crate) struct Rate {
     cpu_us: f64,
 }
 
+impl Rate {
+    fn figures(&self) -> Vec<Figure> {
+        vec![
+            Unit::PerSecond.figure("rate", self.per_second),
+            Unit::Micros.figure("CPU time", self.cpu_us),
+        ]
+    }
+}
+
 /// Measures the rate of a workload, and the nodes' CPU time per operation.
 pub(crate) async fn rate(
     system: &System,
@@ -89,11 +105,41 @@ pub(crate) async fn rate(
     round: u64,
     duration: Duration,
 ) -> anyhow::Result<Vec<Figure>> {
-    let rate = measure(system, workload, clients, round, duration).await?;
-    Ok(vec![
-        Unit::PerSecond.figure("rate", rate.per_second),
-        Unit::Micros.figure("CPU time", rate.cpu_us),
-    ])
+    Ok(measure(system, workload, clients, round, duration).await?.figures())
+}
+
+/// Measures puts of random keys with a lifetime, and the ratio of that rate to the rate without one.
+pub(crate) async fn with_lifetimes(
+    system: &System,
+    clients: Clients,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let measure = async |workload| measure(system, workload, clients, round, duration).await;
+    // The state grows, so neither workload always comes first.
+    let (with, without) = if round.is_multiple_of(2) {
+        (measure(Workload::PutExpiring).await?, measure(Workload::PutNew).await?)
+    } else {
+        let without = measure(Workload::PutNew).await?;
+        (measure(Workload::PutExpiring).await?, without)
+    };
+    let mut figures = with.figures();
+    figures.push(Unit::Factor.figure("of the rate without", with.per_second / without.per_second));
+    Ok(figures)
+}
+
+/// Measures [`Workload::Put`], where each client writes under its own lock.
+pub(crate) async fn fenced(
+    system: &System,
+    clients: Clients,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let writers = system.fenced_writers(clients.count).await?;
+    let put = |mut writer: fenced::Writer, client, number| async move {
+        writer.put(&own_key(client, number), value(client, number)).await.map(|()| writer)
+    };
+    Ok(count_calls(system, writers, put, round, duration).await?.figures())
 }
 
 /// Measures the put rate while other keys are being watched, and the ratio of that rate to the rate without watches.
@@ -158,7 +204,7 @@ async fn open_watches(
     Ok(watching)
 }
 
-/// Runs clients that make calls without a pause, and counts the calls that are answered within `duration`.
+/// Connects the clients, and measures their rate in a workload.
 pub(crate) async fn measure(
     system: &System,
     workload: Workload,
@@ -166,7 +212,20 @@ pub(crate) async fn measure(
     round: u64,
     duration: Duration,
 ) -> anyhow::Result<Rate> {
-    let callers = clients.connect(system).await?;
+    let work = move |mut caller: Caller, client, number| async move {
+        call(&mut caller, workload, client, number).await.map(|()| caller)
+    };
+    count_calls(system, clients.connect(system).await?, work, round, duration).await
+}
+
+/// Lets each caller make calls without a pause, and counts those that are answered within `duration`.
+async fn count_calls<C: Send + 'static, F: Future<Output = anyhow::Result<C>> + Send>(
+    system: &System,
+    callers: Vec<C>,
+    call: impl Fn(C, u64, u64) -> F + Copy + Send + 'static,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Rate> {
     let (answered, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut calling = JoinSet::new();
     for (client, mut caller) in (0..).zip(callers) {
@@ -177,7 +236,7 @@ pub(crate) async fn measure(
                 if is_over.load(Ordering::Relaxed) {
                     break;
                 }
-                call(&mut caller, workload, client, number).await?;
+                caller = call(caller, client, number).await?;
                 answered.fetch_add(1, Ordering::Relaxed);
             }
             anyhow::Ok(())
@@ -203,13 +262,19 @@ async fn call(
     client: u64,
     number: u64,
 ) -> anyhow::Result<()> {
-    let value = || value(client, number);
+    let (value, new_key) = (|| value(client, number), || format!("{:016x}", rand::random::<u64>()));
     match workload {
-        Workload::Put => caller.put(&format!("{client}/{}", number % KEYS), value()).await,
-        Workload::PutNew => caller.put(&format!("{:016x}", rand::random::<u64>()), value()).await,
+        Workload::Put => caller.put(&own_key(client, number), value()).await,
+        Workload::PutNew => caller.put(&new_key(), value()).await,
+        Workload::PutExpiring => caller.put_expiring(&new_key(), value(), LIFETIME).await,
+        Workload::Commit => caller.commit([new_key(), client.to_string()], value()).await,
         Workload::Update(keys) => caller.put(&key(rand::random_range(0..keys)), value()).await,
         Workload::Get => caller.get(&client.to_string()).await,
         Workload::CreateOnce => caller.create(&format!("once {number}"), value()).await,
         Workload::Add => caller.add_one("number").await,
     }
+}
+
+fn own_key(client: u64, number: u64) -> String {
+    format!("{client}/{}", number % KEYS)
 }

@@ -1,20 +1,23 @@
 //! Holdfast and etcd behind one interface, so that the same code measures both.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use holdfast_client::{Client, Event, HeldLock, Role, Row, Watch, WatchFilter, WatchOptions};
+use holdfast_client::{Client, Event, HeldLock, Role, Row, Step, Watch, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{Cluster, Options, bytes_below};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::etcd::{self, Etcd};
+use crate::fenced;
 
 pub(crate) const NODES: usize = 3;
 /// The keys in one call of a bulk load: the most that Holdfast imports at once.
 pub(crate) const BATCH_KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 200;
+/// The name and the class of Holdfast's object.
+const OBJECT: (&str, &str) = ("beside", "bench");
 
 /// A running cluster. In Holdfast, all keys belong to one object.
 pub(crate) enum System {
@@ -54,7 +57,7 @@ pub(crate) fn key(number: u64) -> String {
 impl System {
     pub(crate) async fn holdfast(options: Options) -> anyhow::Result<System> {
         let cluster = Cluster::start(NODES, Options { default_timers: true, ..options }).await?;
-        let object = cluster.client().state().get_object_id("beside", "bench").await?;
+        let object = cluster.client().state().get_object_id(OBJECT.0, OBJECT.1).await?;
         Ok(System::Holdfast { cluster: Box::new(cluster), object })
     }
 
@@ -149,6 +152,15 @@ impl System {
         }
     }
 
+    /// Connects clients to Holdfast's leader, each with its own lock.
+    pub(crate) async fn fenced_writers(&self, count: u64) -> anyhow::Result<Vec<fenced::Writer>> {
+        let cluster = self.cluster()?;
+        let (client, leader) = (cluster.client(), cluster.endpoint(cluster.leader().await?));
+        let object = client.state().get_object_id(OBJECT.0, OBJECT.1).await?;
+        let writers = (0..count).map(|_| fenced::Writer::open(&client, &leader, object));
+        futures::future::try_join_all(writers).await
+    }
+
     /// Freezes a node's process with SIGSTOP. The node's connections stay open.
     pub(crate) fn freeze(&self, node: usize) -> anyhow::Result<()> {
         self.signal(node, Signal::STOP)
@@ -194,6 +206,35 @@ impl Caller {
             }
             Caller::Etcd(client) => client.put(key.into(), value).await,
         }
+    }
+
+    pub(crate) async fn put_expiring(
+        &mut self,
+        key: &str,
+        value: Vec<u8>,
+        lifetime: Duration,
+    ) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                Ok(client.state().with_expire(lifetime).set(*object, key, value).await.map(drop)?)
+            }
+            Caller::Etcd(client) => client.put_expiring(key.into(), value, lifetime).await,
+        }
+    }
+
+    /// Writes `value` to both keys atomically, on the condition that the first is absent.
+    pub(crate) async fn commit(&mut self, keys: [String; 2], value: Vec<u8>) -> anyhow::Result<()> {
+        let committed = match self {
+            Caller::Holdfast { client, .. } => {
+                let [first, second] =
+                    keys.each_ref().map(|key| Step::put_bytes(OBJECT, key, &*value));
+                let steps = [Step::expect(OBJECT, &keys[0], 0), first, second];
+                client.state().commit(steps).await?.committed
+            }
+            Caller::Etcd(client) => client.commit(keys, value).await?,
+        };
+        ensure!(committed, "a commit has met a conflict");
+        Ok(())
     }
 
     /// Writes a key, and tries another node if the first does not answer. Holdfast's client always retries this way.

@@ -16,6 +16,7 @@ _LINE = re.compile(r"^\| (.+) \| (.+) \| (\d.*) \| (.+) \| (.+) \|$", re.MULTILI
 _LEFT_OUT = re.compile(
     "on 16 connections|keys, disk space$|CPU time|other watches|(16|256) clients|RSS"
     "|100,000 keys|from the new leader|new client|burst|at once|source moved|master (killed|frozen)"
+    "|of the rate without"
 )
 """Variants of other rows, which would make the chart too long, and waits for a lease's end."""
 

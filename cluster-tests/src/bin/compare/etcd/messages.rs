@@ -29,6 +29,14 @@ pub(super) struct PutRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) value: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub(super) lease: i64,
+}
+
+impl PutRequest {
+    pub(super) fn of(key: Vec<u8>, value: Vec<u8>) -> PutRequest {
+        PutRequest { key, value, lease: 0 }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
