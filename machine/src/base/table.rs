@@ -22,12 +22,12 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::Bytes;
 use crate::base::chunks::Hash;
 use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::base::fault::{Fault, spell_key};
 use crate::base::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
 use crate::base::map::Rows;
-use crate::base::{Bytes, level};
 
 /// A human-readable description of a row; `None` if the row belongs to another table.
 pub(crate) type Described = Option<Result<String, Fault>>;
@@ -104,7 +104,7 @@ pub(crate) struct Touched {
 impl<'a> Txn<'a> {
     pub(crate) fn new(rows: &'a mut Rows, clock_ms: u64, wall_ms: u64, revision: u64) -> Self {
         let (touched, bodies) = (BTreeMap::new(), BTreeMap::new());
-        Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0, level: level::FIRST }
+        Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0, level: 0 }
     }
 
     /// The rows, including this step's writes so far.
