@@ -310,10 +310,14 @@ mod tests {
     fn only_so_many_requests_wait() -> Result<()> {
         for (memory_limit, max) in [(None, 4096), (Some(8 << 30), 4096), (Some(256 << 20), 2048)] {
             let waiting = Waiting::new(memory_limit);
-            let mut places: Vec<_> = (0..max).map(|_| waiting.place()).collect::<Result<_>>()?;
-            assert_eq!(waiting.place().err().as_ref().map(Error::reason), Some(Reason::Overloaded));
+            let mut places: Vec<_> =
+                (0..max).map(|_| waiting.place(Waiter::Reader)).collect::<Result<_>>()?;
+            assert_eq!(
+                waiting.place(Waiter::Reader).err().as_ref().map(Error::reason),
+                Some(Reason::Overloaded)
+            );
             places.pop();
-            drop(waiting.place()?);
+            drop(waiting.place(Waiter::Reader)?);
         }
         Ok(())
     }
