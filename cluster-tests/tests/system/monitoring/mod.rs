@@ -4,6 +4,7 @@ mod events;
 mod log_pipe;
 mod looking;
 pub(crate) mod metrics;
+mod nested_record;
 mod page;
 mod ready;
 mod situations;
