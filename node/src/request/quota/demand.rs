@@ -68,7 +68,9 @@ fn overwrite(command: &Command, state: &State) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::{Edit, Entry, LogPosition, Origin, Payload, claimed, fenced, sessions};
+    use holdfast_machine::{
+        Edit, Entry, LogPosition, Origin, Payload, claimed, commits, fenced, sessions,
+    };
 
     use super::*;
 
@@ -127,6 +129,15 @@ mod tests {
         Command::Keyed(keyed::Command { key, owner: None, write: keyed::Write::Value(value) })
     }
 
+    /// A commit with one step on the value that `set` has written, in a session and under an idempotency key.
+    fn steps(action: commits::Action) -> [Command; 2] {
+        let step = commits::Step { object: commits::Object::Id(1), name: "key".to_owned(), action };
+        let commit = commits::Command { namespace: "default".to_owned(), steps: vec![step] };
+        let write = keyed::Write::Commit(keyed::Commit { grants: vec![], commit: commit.clone() });
+        let key = keyed::Key::Numbered { sender: 1, seq: 1 };
+        [Command::Commit(commit), Command::Keyed(keyed::Command { key, owner: None, write })]
+    }
+
     fn under_lock(write: fenced::Write) -> Command {
         Command::Fenced(fenced::Command { lock: "lock".to_owned(), token: 1, write })
     }
@@ -152,6 +163,11 @@ mod tests {
         ] {
             let demand = demand(command.clone());
             assert_eq!((demand.growth, demand.stores), (0, stores), "{command:?}");
+        }
+        let put = commits::Action::Put { value: b"7".as_slice().into(), expire_ms: None };
+        for (action, stores) in [(put, true), (commits::Action::Delete, false)] {
+            let demands = steps(action).map(demand).map(|it| (it.growth, it.stores));
+            assert_eq!(demands, [(0, stores); 2]);
         }
     }
 
