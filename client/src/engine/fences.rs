@@ -105,8 +105,17 @@ impl Client {
         self.with_fencing(if is_chosen { other } else { self }.fencing().clone())
     }
 
+    /// Drops the detached locks among `grants` that the cluster reports as released. After an error, they stay.
+    #[doc(hidden)]
+    pub async fn drop_released(&self, grants: &Grants) {
+        if grants.of(self.named_namespace()).any(|grant| grant.is_detached()) {
+            let _ = self.with_grants(grants.clone()).check_fences().await;
+        }
+    }
+
     /// Returns the refusal that a write would get for its fences. Changes nothing, and makes no call without a fence.
-    pub(crate) async fn check_fences(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn check_fences(&self) -> Result<(), Error> {
         let fencing = self.fencing();
         if fencing.explicit.is_empty() && fencing.grants(self.named_namespace())?.is_empty() {
             return Ok(());

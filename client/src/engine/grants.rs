@@ -14,8 +14,6 @@ use std::{fmt, fs, io};
 use holdfast_proto::v1 as proto;
 use serde::{Deserialize, Serialize};
 
-use super::client::Client;
-
 tokio::task_local! {
     /// The claims of the turns whose work is being polled.
     static TURNS: Grants;
@@ -88,15 +86,9 @@ impl Grants {
         })
     }
 
-    /// Returns the variable's text for a command that also runs under `inner`.
-    ///
-    /// Asks `client` for the released locks among the detached ones, and leaves them out. Otherwise a daemon that keeps
-    /// restarting itself under a lock would collect more fences than a write can have.
-    pub async fn text_with(&self, inner: &Grant, client: &Client) -> String {
-        if self.of(client.named_namespace()).any(|grant| grant.is_detached()) {
-            // After an error, the grants stay, and the command's writes meet that error themselves.
-            let _ = client.with_grants(self.clone()).check_fences().await;
-        }
+    /// Returns the variable's text for a command that also runs under `inner`. Leaves out dropped grants.
+    #[must_use]
+    pub fn text_with(&self, inner: &Grant) -> String {
         let list = Vec::from_iter(self.kept().map(|grant| &**grant).chain([inner]));
         serde_json::to_string(&list).expect("strings and numbers are JSON")
     }
@@ -117,16 +109,17 @@ impl Grants {
 }
 
 impl Grant {
-    /// Describes a grant in the namespace of `client`, which `cluster` has given at these endpoints.
+    /// Describes a grant in `namespace`, which `cluster` has given at these endpoints.
     #[must_use]
     pub fn new(
-        client: &Client,
+        namespace: &str,
         (cluster, endpoints): (String, Vec<String>),
         kind: Kind,
         name: &str,
         fence: u64,
     ) -> Grant {
-        let (namespace, name) = (client.named_namespace().to_owned(), name.to_owned());
+        let namespace = if namespace.is_empty() { "default" } else { namespace };
+        let (namespace, name) = (namespace.to_owned(), name.to_owned());
         Grant { kind, cluster, namespace, name, fence, endpoints, is_dropped: false.into() }
     }
 

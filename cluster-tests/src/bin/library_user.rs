@@ -5,15 +5,18 @@
 //! - `copy CLASS FROM TO KEY...` copies values between two objects, through serde.
 //! - `create CLASS OBJECT KEY JSON` creates a value, and prints the one that stands. Its callback prints `ready`, and
 //!   waits for a line of input.
-//! - `write` sets a value and a variable, leaves its session, and sets them again. It prints the four results.
+//! - `write ENDPOINT` sets a variable and a value, and saves an object, with clients for that endpoint. It does so again
+//!   after leaving its session, and prints the six results.
 
 use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use holdfast_client::persistence::{ClusterStore, Object, Store as _};
 use holdfast_client::stm::{Codec, Content, Key, Plan};
-use holdfast_client::{Client, Turn};
+use holdfast_client::{Client, ClientConfig, Turn};
+use holdfast_cluster_tests::HANG;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -45,23 +48,27 @@ async fn main() -> anyhow::Result<()> {
             };
             println!("{}", client.state().object(object, class).atomic_create(key, create).await?);
         }
-        ["write"] => {
-            write(&client).await?;
+        ["write", endpoint] => {
+            let config = ClientConfig { call_timeout: HANG, ..ClientConfig::new([endpoint]) };
+            let (client, store) = (Client::connect(config.clone()), ClusterStore::new(config));
+            write(&client, &store).await?;
             rustix::process::setsid()?;
-            write(&client).await?;
+            write(&client, &store).await?;
         }
         _ => bail!("unknown arguments: {args:?}"),
     }
     Ok(())
 }
 
-async fn write(client: &Client) -> anyhow::Result<()> {
+async fn write(client: &Client, store: &ClusterStore) -> anyhow::Result<()> {
     // The commit comes first, so that the client does not know its cluster yet.
     let plan = Plan::new().put(Key::new("key")?, Content::new(Codec::Bytes, Vec::new()));
     let committed = client.stm().with_budget(client.call_timeout()).prepare(plan).commit().await;
     println!("{}", committed.map_or_else(|error| error.to_string(), |_| "written".to_owned()));
     let set = client.state().object("o", "cli").set("key", &1).await;
     println!("{}", set.map_or_else(|error| error.to_string(), |_| "written".to_owned()));
+    let saved = store.save(&Object::new("file", Vec::new())).await;
+    println!("{}", saved.map_or_else(|error| error.to_string(), |_| "written".to_owned()));
     Ok(())
 }
 

@@ -30,11 +30,10 @@ pub(crate) async fn with_grant(
 ) -> Variable {
     let client = &connection.client;
     let place = (client.cluster_id().unwrap_or_default(), client.confirmed_endpoints().await);
-    let inner = Grant::new(client, place, kind, name, fence);
-    (
-        grants::VARIABLE,
-        Some(outer.text_with(&inner, &connection.within(ASK_MAX).client).await.into()),
-    )
+    let inner = Grant::new(client.namespace(), place, kind, name, fence);
+    // Otherwise a daemon that keeps restarting itself under a lock would collect more fences than a write can have.
+    connection.within(ASK_MAX).client.drop_released(outer).await;
+    (grants::VARIABLE, Some(outer.text_with(&inner).into()))
 }
 
 /// A grant's fence is valid only in its cluster and namespace, so the command gets both.

@@ -143,7 +143,7 @@ impl Running {
     pub(super) fn grant(&self, client: &Client, source: &str) -> Grant {
         let Fence { change_source, token } = self.turn.fence;
         let place = (self.cluster.as_deref().unwrap_or_default().to_owned(), client.endpoints());
-        Grant::new(client, place, Kind::Claim { source: change_source }, source, token)
+        Grant::new(client.namespace(), place, Kind::Claim { source: change_source }, source, token)
     }
 
     /// Returns the result of `work`, or `None` if it was cut off.

@@ -106,6 +106,31 @@ async fn failed_work_is_a_failover_and_finished_work_a_handover() -> anyhow::Res
     Ok(())
 }
 
+// guarantee: fenced-writes
+#[tokio::test]
+async fn work_writes_under_its_claim_through_any_client() -> anyhow::Result<()> {
+    let site = Site::start().await?;
+    let (other, (done, mut sums)) = (&site.direct, mpsc::unbounded_channel());
+    let id = other.state().get_object_id("o", "cli").await?;
+    let work = async |turn: Turn| -> anyhow::Result<()> {
+        other.state().add(id, "n", 1).await?;
+        // The master does not learn of its loss.
+        site.proxy.stall();
+        other.change_sources().release(site.source, turn.fence().token).await?;
+        let refused = other.state().add(id, "n", 10).await.err().context("it passed")?;
+        ensure!(refused.to_string().ends_with("inherited from the claim of source"), "{refused}");
+        other.with_namespace("elsewhere").state().object("o", "cli").set("n", &1).await?;
+        done.send(other.unfenced().state().add(id, "n", 1).await?)?;
+        site.proxy.pass();
+        Ok(())
+    };
+    let standby = site.client.standby("source", "a").ttl(LONG_TTL);
+    let shutdown = async { assert_eq!(sums.recv().await, Some(2)) };
+    timeout(HANG, standby.run(shutdown, &work)).await??;
+    ensure!(other.state().add(id, "n", 1).await? == 3);
+    Ok(())
+}
+
 #[tokio::test]
 async fn move_waits_for_the_work_and_the_master_stands_by_again() -> anyhow::Result<()> {
     let site = Site::start().await?;

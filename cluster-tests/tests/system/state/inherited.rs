@@ -3,9 +3,9 @@
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{
-    Cluster, Ended, Flow, HANG, Options, Proxy, holdfast, isolated, millis, wait_for,
+    Cluster, Ended, Flow, HANG, Options, Proxy, holdfast, isolated, lasting, millis, wait_for,
 };
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 /// Only the request with this value is so large.
@@ -47,19 +47,47 @@ async fn a_delayed_write_of_a_command_does_not_replace_the_successors() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rust_program_leaves_a_lock_behind_with_its_session_but_not_a_claim() -> anyhow::Result<()>
-{
+async fn a_rust_program_in_another_session_drops_only_a_released_lock() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    for (holder, grant, refused) in
-        [("lock job", "lock job", 2), ("changesource claim job --as a", "the claim of job", 4)]
-    {
-        let ended = cluster.ok(&format!("{holder} -- printenv HOLDFAST_GRANTS"))?;
+    let released = cluster.ok("lock job -- printenv HOLDFAST_GRANTS")?;
+    let claim = cluster.ok("changesource claim job --as a -- printenv HOLDFAST_GRANTS")?;
+    let lost = grants_of_a_killed_holder(&cluster).await?;
+    // The first three writes are in the command's session.
+    let check = |grants: &str, refused: usize, why: &str| {
         let mut program = isolated(env!("CARGO_BIN_EXE_holdfast-library-user"));
-        program.arg("write").env("HOLDFAST_ENDPOINTS", cluster.endpoint(0));
-        let said = Ended::of(program.env("HOLDFAST_GRANTS", ended), HANG)?.ok()?;
-        let (lines, why) = (Vec::from_iter(said.lines()), format!("inherited from {grant}"));
-        ensure!(lines.len() == 4 && lines[..refused].iter().all(|it| it.ends_with(&why)), "{said}");
+        program.args(["write", &cluster.endpoint(0)]).env("HOLDFAST_GRANTS", grants);
+        let said = Ended::of(&mut program, HANG)?.ok()?;
+        let lines = Vec::from_iter(said.lines());
+        ensure!(lines.len() == 6 && lines[..refused].iter().all(|it| it.contains(why)), "{said}");
         ensure!(lines[refused..].iter().all(|it| *it == "written"), "{said}");
-    }
-    cluster.finish().await
+        Ok(())
+    };
+    check(&released, 3, "inherited from lock job")?;
+    check(&lost, 6, "inherited from lock job")?;
+    check(&claim, 6, "inherited from the claim of job")?;
+
+    cluster.ok("backup @/backup")?;
+    cluster.kill(0);
+    std::fs::remove_dir_all(cluster.data_dir(0))?;
+    cluster.ok("restore @/backup --data-dir @/n1")?;
+    cluster.start_node(0)?;
+    cluster.settled().await?;
+    check(&lost, 3, "has replaced cluster")?;
+    check(&claim, 6, "has replaced cluster")
+}
+
+/// Returns the grants of a command whose `holdfast lock` was killed, once the lease has expired.
+async fn grants_of_a_killed_holder(cluster: &Cluster) -> anyhow::Result<String> {
+    let ttl = format!("{}ms", lasting(millis(1500)).as_millis());
+    let mut holder = Command::from(isolated(holdfast()?))
+        .args(["lock", "job", "--ttl", &ttl, "--endpoints", &cluster.endpoint(0), "--"])
+        .args(["sh", "-c", "printenv HOLDFAST_GRANTS; exec sleep 600"])
+        .stdout(std::process::Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut lines = BufReader::new(holder.stdout.take().context("no stdout")?).lines();
+    let grants = tokio::time::timeout(HANG, lines.next_line()).await??.context("no grants")?;
+    holder.kill().await?;
+    cluster.ok("lock job -- true")?;
+    Ok(grants)
 }
