@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
+use holdfast_proto::v1::Reason;
+use tonic::Code;
 
 use super::change_sources::{ChangeSources, Claimant};
+use super::contests::Contest;
 use super::watch::WatchOptions;
 use super::watch::events::WatchFilter;
 use crate::base::{Error, millis};
@@ -40,17 +43,21 @@ pub enum MoveStage {
 
 impl ChangeSources {
     /// Puts a lease first in the queue, and asks the owner to release the change source within `wait`. If `wait` is
-    /// zero, or the owner has no [`MoveListener`](crate::MoveListener), frees it at once. Returns `None`, and changes
-    /// nothing, if the lease does not wait for the change source.
+    /// zero, frees it at once. Returns `None`, and changes nothing, if the lease does not wait for the change source.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `wait` exceeds 24 hours.
+    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `wait` exceeds 24 hours. Unless `wait` is
+    /// zero, refused as `IN_USE` if the owner has a live lease and no [`MoveListener`](crate::MoveListener), because it
+    /// would work on beside the new owner. The error's field `owner` names it.
     pub async fn begin_move(
         &self,
         change_source: i64,
         lease: u64,
         wait: Duration,
     ) -> Result<Option<Move>, Error> {
+        if !wait.is_zero() {
+            self.check_answers(change_source).await?;
+        }
         let (client, changesource_id, lease_id) = (self.client.clone(), change_source, lease);
         let namespace = client.namespace().to_owned();
         let request = proto::BeginMoveRequest {
@@ -58,7 +65,8 @@ impl ChangeSources {
             namespace: namespace.clone(),
             changesource_id,
             lease_id,
-            wait_ms: millis(wait),
+            // Rounding down to 0 would force the move.
+            wait_ms: millis(wait).max(u64::from(!wait.is_zero())),
         };
         let begun = client.write(request).await?;
         let Some(token) = begun.token else { return Ok(None) };
@@ -82,6 +90,18 @@ impl ChangeSources {
             token: owner.token,
         };
         Ok(self.client.read(request).await?.stage() == proto::MoveStage::Stopping)
+    }
+
+    /// Refuses a move whose owner has a lease and would go on working. A node that does not say refuses nothing.
+    async fn check_answers(&self, change_source: i64) -> Result<(), Error> {
+        let read = self.contests(Some(change_source)).await.map_err(Error::before_sending)?;
+        let is_deaf = |it: &Contest| it.owner.lease.is_some() && !it.owner.answers_moves;
+        let Some(Contest { name, owner, .. }) = read.into_iter().flatten().find(is_deaf) else {
+            return Ok(());
+        };
+        let message = format!("{name} stays with {}, which cannot be asked to stop", owner.name);
+        let fields = [("owner", owner.name.as_str())];
+        Err(Error::refused(Reason::InUse, Code::FailedPrecondition, message, &fields))
     }
 }
 

@@ -5,14 +5,15 @@
 //! Invariants:
 //! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
 //!   the current claim was made by hand (without a lease) and the queue is empty, the target can be any known master.
-//! - An owner with a live lease that cannot be asked to stop keeps its claim, unless `--wait` is 0.
+//! - Only `--wait` takes the claim from an owner that may still work. If that owner cannot be asked to stop, only
+//!   `--wait 0` does.
 //! - The command releases the claim only if the claim still has the fence that the command read. So a master that got
 //!   the claim in the meantime keeps the claim.
 
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::{ChangeSource, Contest, Master};
+use holdfast_client::{ChangeSource, Error, Master, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::claim::{claim_text, find, granted, release_line, say_granted};
@@ -23,8 +24,8 @@ use crate::output::{Code, Failure, Outcome, Output, shell};
 use crate::system::{StopSignals, noting_interruption};
 use crate::words::nearest;
 
-/// How long a move without any stated time waits for the end of a silent owner's lease.
-const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How much longer a move without any stated time waits for the owner to stop, or for its lease to end.
+const OWNER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest `--wait` that the cluster accepts.
 pub(super) const MOVE_WAIT_MAX: Duration = Duration::from_hours(24);
 
@@ -34,9 +35,9 @@ pub(crate) struct MoveArgs {
     name: String,
     /// The new owner. If the claim has no lease and nobody waits, this can be any known master, even an inactive one
     master: String,
-    /// How long the owner's command may take to stop before it is killed; added to --timeout. A bare number is seconds,
-    /// and 0 moves at once, even from an owner that cannot be asked to stop [default: half of --timeout; without that
-    /// flag, an unreachable owner also gets the rest of its lease, up to 60s]
+    /// Give the owner's command this long to stop, then force the move; added to --timeout. A bare number is seconds,
+    /// and 0 moves at once, even from an owner that cannot be asked to stop [default: the command gets half of
+    /// --timeout, and the move is never forced]
     #[arg(short, long, value_parser = parse_wait)]
     wait: Option<Duration>,
 }
@@ -51,7 +52,10 @@ pub(super) async fn run(
     let (MoveArgs { name, master, .. }, timeout) = (args, call.timeout());
     let wait = args.wait.unwrap_or((timeout / 2).min(MOVE_WAIT_MAX));
     let deadline = Instant::now() + timeout + args.wait.unwrap_or_default();
-    let mut mover = Mover { name, master, wait, extension: Duration::ZERO, deadline, output };
+    let extension =
+        if args.wait.or(call.timeout).is_none() { OWNER_WAIT_MAX } else { Duration::ZERO };
+    let may_force = args.wait.is_some();
+    let mover = Mover { name, master, wait, may_force, extension, deadline, output };
     let sources = connection.client.change_sources();
     let id = find(connection, name).await?.id;
     loop {
@@ -73,13 +77,13 @@ pub(super) async fn run(
             mover.say_moved(fence, OldOwner::NotAsked, false);
             return Ok(());
         };
-        if args.wait != Some(Duration::ZERO) {
-            check_answers(connection, id, master).await?;
-        }
-        if let (Some(owner), None, None) = (owner, args.wait, call.timeout) {
-            mover.extension = owner.lease_remaining.min(LEASE_WAIT_MAX).saturating_sub(wait);
-        }
-        if let Some(begun) = connection.ok(sources.begin_move(id, lease, wait).await).await? {
+        let begun = match sources.begin_move(id, lease, wait).await {
+            Err(error) if error.known_reason() == Some(Reason::InUse) => {
+                return Err(deaf_owner(&error, name, master));
+            }
+            begun => connection.ok(begun).await?,
+        };
+        if let Some(begun) = begun {
             if noting_interruption(output, GOES_ON, mover.follow(&begun)).await? {
                 return Ok(());
             }
@@ -90,19 +94,13 @@ pub(super) async fn run(
     }
 }
 
-/// Refuses a move whose owner has a lease and would go on working. A node that does not say refuses nothing.
-async fn check_answers(connection: &Connection, source: i64, master: &str) -> Outcome<()> {
-    let read = connection.call(connection.client.change_sources().contests(Some(source))).await?;
-    let is_deaf = |it: &Contest| it.owner.lease.is_some() && !it.owner.answers_moves;
-    let Some(Contest { name, owner, .. }) = read.into_iter().flatten().find(is_deaf) else {
-        return Ok(());
-    };
-    let what = format!("{name} stays with {}, which cannot be asked to stop", owner.name);
-    let force = shell::command("changesource move", &[&name, master], &["--wait 0"]);
-    Err(Failure::new(Code::NotMoved, what)
+fn deaf_owner(error: &Error, name: &str, master: &str) -> Failure {
+    let force = shell::command("changesource move", &[name, master], &["--wait 0"]);
+    let failure = Failure::new(Code::NotMoved, error.to_string())
         .cause("it has a live lease and does not answer moves, so it would work on beside the new owner")
-        .help(format!("stop that master, or force the move: {force}"))
-        .field("owner", &owner.name))
+        .help(format!("stop that master, or force the move: {force}"));
+    let Error::Refused { fields, .. } = error else { return failure };
+    fields.get("owner").into_iter().fold(failure, |failure, owner| failure.field("owner", owner))
 }
 
 /// The masters that wait for a change source, in the order in which they will get it.

@@ -1,4 +1,4 @@
-//! Follows a move that has begun, forces it when its time is over, and reports how the old owner ended.
+//! Follows a move that has begun, forces it when `--wait` is over, and reports how the old owner ended.
 //!
 //! Invariant: the cluster finishes such a move by itself, so no error here says that nothing was applied.
 
@@ -8,7 +8,7 @@ use holdfast_client::{Error, Move, MoveStage};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::claim::granted_json;
-use crate::output::{Code, Failure, Outcome, Output, Progress};
+use crate::output::{Code, Failure, Outcome, Output, Progress, shell};
 use crate::words::human;
 
 /// Pause between checks of whether the new owner has the change source.
@@ -27,7 +27,9 @@ pub(super) struct Mover<'a> {
     pub(super) master: &'a str,
     /// How long the owner may take to stop.
     pub(super) wait: Duration,
-    /// How much longer a silent owner keeps its claim, so that its lease can end first.
+    /// Whether the owner loses its claim after that time.
+    pub(super) may_force: bool,
+    /// How much longer the command waits while the owner has its claim.
     pub(super) extension: Duration,
     /// When the command gives up, without the extension.
     pub(super) deadline: Instant,
@@ -48,16 +50,24 @@ pub(super) enum OldOwner {
 impl Mover<'_> {
     /// Reports the move when it is done. Returns false if the change source did not go to the target.
     pub(super) async fn follow(&self, begun: &Move) -> Outcome<bool> {
-        let (began, deadline) = (Instant::now(), self.deadline + self.extension);
-        let (last_call, mut old) = (deadline + LAST_CALL_MAX, OldOwner::NotAsked);
+        let (began, mut deadline, mut old) = (Instant::now(), self.deadline, OldOwner::NotAsked);
         let progress =
             Progress::start(self.output, format!("waiting for {} to take over", self.master));
         let (fence, has_killed) = loop {
-            let stage = timeout_at(last_call, self.advance(begun, began, &mut old)).await;
+            let advanced = self.advance(begun, began, &mut old);
+            let stage = timeout_at(deadline + LAST_CALL_MAX, advanced).await;
+            if let Ok(Ok(MoveStage::Stopping)) = stage {
+                // The target has its own time to take over, however long the owner takes.
+                deadline =
+                    (Instant::now() + self.wait).clamp(deadline, self.deadline + self.extension);
+            }
             let is_late = Instant::now() >= deadline;
             match stage.map_err(|_| self.unknown("the cluster did not answer in time"))? {
                 Ok(MoveStage::Done { token, has_killed, .. }) => break (token, has_killed),
                 Ok(MoveStage::Missed) => return Ok(false),
+                Ok(MoveStage::Stopping) if is_late && !self.may_force => {
+                    return Err(self.unfinished());
+                }
                 Ok(MoveStage::Starting) if is_late => return Err(self.silent()),
                 Err(error) if is_late || matches!(error, Error::Refused { .. }) => {
                     return Err(self.unknown(&error.to_string()));
@@ -68,7 +78,10 @@ impl Mover<'_> {
         };
         // An owner can stop before the first look. If the history does not tell, the warning is the safe answer.
         if old == OldOwner::NotAsked
-            && matches!(timeout_at(last_call, begun.was_immediate()).await, Ok(Ok(false)))
+            && matches!(
+                timeout_at(deadline + LAST_CALL_MAX, begun.was_immediate()).await,
+                Ok(Ok(false))
+            )
         {
             old = OldOwner::Asked;
         }
@@ -84,13 +97,13 @@ impl Mover<'_> {
             json["killed"] = has_killed.into();
             json
         });
-        let (wait, waited) = (human(self.wait), human(self.wait + self.extension));
+        let wait = human(self.wait);
         self.output.note(&match old {
             _ if has_killed => format!(
                 "the old owner's command did not stop in time, and was killed; give it more than {wait} with --wait"
             ),
             OldOwner::Overruled => format!(
-                "the move was forced, because the old owner did not answer within {waited}; its command may run until its lease ends"
+                "the move was forced, because the old owner did not answer within {wait}; its command may run until its lease ends"
             ),
             OldOwner::NotAsked => {
                 "warning: the move was forced without asking the old owner, which may work on until it notices".to_owned()
@@ -103,7 +116,7 @@ impl Mover<'_> {
         unknown(self.name, self.master, cause)
     }
 
-    /// Reads the stage of the move, and ends the old claim if its time is over.
+    /// Reads the stage of the move, and ends the old claim if `--wait` is over.
     async fn advance(
         &self,
         begun: &Move,
@@ -114,23 +127,29 @@ impl Mover<'_> {
         if stage != MoveStage::Stopping {
             return Ok(stage);
         }
-        let waited = began.elapsed();
-        if waited < self.wait {
+        if began.elapsed() < self.wait {
             *old = OldOwner::Asked;
-        } else if waited >= self.wait + self.extension {
+        } else if self.may_force {
             // A call that fails may still have taken the claim.
             *old = OldOwner::Overruled;
             if !begun.force().await? {
                 *old = OldOwner::Overdue;
             }
         } else if std::mem::replace(old, OldOwner::Overdue) != OldOwner::Overdue {
-            self.output.note(&format!(
-                "the owner does not answer, and its command may still run; waiting up to {} for its lease to end. \
-                 To move at once, use --wait 0",
-                human(self.extension)
-            ));
+            self.output.note(
+                "the owner has not stopped yet; waiting until it does, or its lease ends. To move at once, use --wait 0",
+            );
         }
         Ok(stage)
+    }
+
+    fn unfinished(&self) -> Failure {
+        let Mover { name, master, .. } = *self;
+        let force = shell::command("changesource move", &[name, master], &["--wait 0"]);
+        Failure::new(Code::NotMoved, format!("the move of {name} to {master} goes on"))
+            .cause("the owner has not stopped yet, and its lease has not ended")
+            .help("see who owns the source: holdfast changesource list")
+            .and_help(format!("or force the move, though both may then work: {force}"))
     }
 
     fn silent(&self) -> Failure {

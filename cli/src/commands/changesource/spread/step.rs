@@ -1,4 +1,4 @@
-//! One move of a plan. Unlike `changesource move`, it never takes the claim from an owner.
+//! One move of a plan. It never takes the claim from an owner.
 
 use std::time::Duration;
 
