@@ -103,6 +103,16 @@ fn has_room_above(file: &File, floor_bytes: u64) -> bool {
 mod tests {
     use super::*;
 
+    /// A file below the target directory. In a container's `/tmp`, FUSE may keep a hidden name for it.
+    fn unnamed_file() -> File {
+        // Only integration tests are told `CARGO_TARGET_TMPDIR`.
+        let program = std::env::current_exe().expect("this program");
+        let profile = program.ancestors().find(|dir| dir.join(".cargo-lock").is_file());
+        let dir = profile.expect("a target directory").with_file_name("tmp");
+        std::fs::create_dir_all(&dir).expect("create");
+        tempfile::tempfile_in(dir).expect("a file without a name")
+    }
+
     fn len(file: &File) -> u64 {
         file.metadata().expect("it is open").len()
     }
@@ -121,29 +131,28 @@ mod tests {
 
     #[test]
     fn no_step_frees_more_than_the_limit() {
-        let file = tempfile::tempfile().expect("a file without a name");
+        let file = unnamed_file();
         assert_eq!(lengths(&file, STEP_BYTES, |_| true), [STEP_BYTES]);
         assert_eq!(lengths(&file, 2 * STEP_BYTES + 1, |_| true), [STEP_BYTES + 1, 1, 1]);
     }
 
     #[test]
     fn the_pauses_end_when_the_space_is_needed() {
-        let file = tempfile::tempfile().expect("a file without a name");
+        let file = unnamed_file();
         let found = lengths(&file, 9 * STEP_BYTES, |file| len(file) > 8 * STEP_BYTES);
         assert_eq!(found, [8 * STEP_BYTES]);
     }
 
     #[test]
     fn a_large_disk_has_no_room_below_its_floor() {
-        let file = tempfile::tempfile().expect("a file without a name");
+        let file = unnamed_file();
         let disk = rustix::fs::fstatvfs(&file).expect("its disk");
         assert!(!has_room_above(&file, disk.f_blocks * disk.f_frsize));
     }
 
     #[test]
     fn a_file_stays_whole_unless_its_removal_is_synced() {
-        let (file, dir) =
-            (tempfile::tempfile().expect("a file"), tempfile::tempdir().expect("a directory"));
+        let (file, dir) = (unnamed_file(), tempfile::tempdir().expect("a directory"));
         file.set_len(2 * STEP_BYTES).expect("a sparse file");
         let removed = dir.path().join("missing/removed");
         shrink(file.try_clone().expect("a handle"), &removed, |_| true, drop).expect_err("no sync");

@@ -21,6 +21,11 @@ fn identity() -> Identity {
     }
 }
 
+/// A directory below the target directory. A container's `/tmp` may have neither birth times nor stable inodes.
+fn temp_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")
+}
+
 /// Copies the named files from `from` to `to`, creating the directory `to` if it is missing.
 fn copy_files(from: &Path, to: &Path, names: &[&str]) {
     fs::create_dir_all(to).expect("create");
@@ -31,7 +36,7 @@ fn copy_files(from: &Path, to: &Path, names: &[&str]) {
 
 #[test]
 fn a_new_directory_is_made_with_all_above_it() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let path = temp.path().join("a/b/node");
     let dir = open(&path).expect("open");
     assert_eq!(dir.identity(), None);
@@ -43,7 +48,7 @@ fn a_new_directory_is_made_with_all_above_it() {
 // guarantee: cluster-identity
 #[test]
 fn an_identity_comes_back_and_pending_joins_too() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let pending = Identity { cluster_id: None, ..identity() };
     for written in [pending, identity()] {
         let dir = open(temp.path()).expect("open");
@@ -61,7 +66,7 @@ fn an_identity_comes_back_and_pending_joins_too() {
 // guarantee: cluster-identity
 #[test]
 fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let (original, copy) = (temp.path().join("original"), temp.path().join("copy"));
     open(&original).expect("open").write_identity(identity()).expect("write");
     copy_files(&original, &copy, &["IDENTITY", "CURRENT", "LOCK"]);
@@ -87,7 +92,7 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
 // guarantee: cluster-identity
 #[test]
 fn a_copy_in_the_place_of_its_removed_original_is_refused() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let (path, aside) = (temp.path().join("node"), temp.path().join("aside"));
     let files = ["IDENTITY", "CURRENT"];
     open(&path).expect("open").write_identity(identity()).expect("write");
@@ -109,7 +114,7 @@ const RELEASED: &str = "holdfast identity 1\nborn 1797613775251137518\n\
 // guarantee: cluster-identity
 #[test]
 fn a_released_directory_opens_also_under_another_device_number() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     drop(open(temp.path()).expect("open"));
     let file = temp.path().join("IDENTITY");
     fs::write(&file, RELEASED).expect("write");
@@ -141,7 +146,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
 // guarantee: cluster-identity
 #[test]
 fn files_that_were_put_back_in_place_are_refused() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let (path, backup) = (temp.path().join("node"), temp.path().join("backup"));
     let dir = open(&path).expect("open");
     dir.write_identity(identity()).expect("write");
@@ -175,7 +180,7 @@ fn files_that_were_put_back_in_place_are_refused() {
 
 #[test]
 fn a_node_without_identity_is_not_begun_anew() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let dir = open(temp.path()).expect("open");
     dir.write_identity(identity()).expect("write");
     drop(LogStore::open(&dir).expect("open the log"));
@@ -201,7 +206,7 @@ fn a_node_without_identity_is_not_begun_anew() {
 
 #[test]
 fn a_founder_stays_one_until_its_cluster_has_begun() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let dir = open(temp.path()).expect("open");
     assert!(!dir.founds());
     dir.write_founder(identity()).expect("write");
@@ -216,7 +221,7 @@ fn a_founder_stays_one_until_its_cluster_has_begun() {
 
 #[test]
 fn a_second_user_is_refused_and_told_who_has_it() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let dir = open(temp.path()).expect("open");
     let error = open(temp.path()).expect_err("refused");
     assert_eq!(error.code(), "data-dir-in-use");
@@ -230,7 +235,7 @@ fn a_second_user_is_refused_and_told_who_has_it() {
 
 #[test]
 fn a_dead_process_leaves_no_lock() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     open(temp.path()).expect("open");
     let mut dead = Command::new("true").spawn().expect("spawn");
     let pid = dead.id();
@@ -241,7 +246,7 @@ fn a_dead_process_leaves_no_lock() {
 
 #[test]
 fn a_damaged_identity_is_refused() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     open(temp.path()).expect("open").write_identity(identity()).expect("write");
     let file = temp.path().join("IDENTITY");
     let good = fs::read_to_string(&file).expect("read");
@@ -272,7 +277,7 @@ fn with_checksum(text: &str) -> String {
 
 #[test]
 fn a_directory_that_is_not_ours_is_left_alone() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     fs::create_dir(temp.path().join("log")).expect("create");
     fs::write(temp.path().join("log/precious"), b"not ours").expect("write");
     let error = open(temp.path()).expect_err("refused");
@@ -284,7 +289,7 @@ fn a_directory_that_is_not_ours_is_left_alone() {
 
 #[test]
 fn what_a_first_start_did_not_finish_is_done_again() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     open(temp.path()).expect("open").write_identity(identity()).expect("write");
     for name in ["log", "raft-log", "state-1", ".sync-proof-7"] {
         fs::create_dir(temp.path().join(name)).expect("create");
@@ -300,7 +305,7 @@ fn what_a_first_start_did_not_finish_is_done_again() {
 
 #[test]
 fn a_log_that_was_used_and_is_gone_is_not_begun_anew() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     drop(LogStore::open(&open(temp.path()).expect("open")).expect("open the log"));
     fs::remove_dir_all(temp.path().join("raft-log")).expect("remove");
     let error = LogStore::open(&open(temp.path()).expect("open")).err().expect("refused");
@@ -312,7 +317,7 @@ fn a_log_that_was_used_and_is_gone_is_not_begun_anew() {
 // guarantee: durable-writes
 #[test]
 fn a_binary_that_links_the_library_syncs_for_real() {
-    let temp = tempfile::tempdir().expect("a directory");
+    let temp = temp_dir();
     let before = sync::count();
     sync::prove(temp.path()).expect("proved");
     assert!(sync::count() > before);
