@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".holdfast.v1", "crate::v1")
         .compile_fds(peer)?;
     tonic_prost_build::configure()
+        .btree_map(".holdfast.v1.ListStateResponse")
         .btree_map(".holdfast.v1.NodeReport")
         .enum_attribute(".holdfast.v1.Reason", "#[non_exhaustive]")
         .compile_fds(api)?;

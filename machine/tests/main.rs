@@ -6,6 +6,7 @@ mod creator_limits;
 mod fence_limits;
 mod lifetime_limits;
 mod lock_limits;
+mod predecessors;
 mod released;
 mod removal;
 mod replay;

@@ -23,7 +23,7 @@ fn authority(bytes: usize) -> Authority {
 }
 
 fn succession(floor: u64) -> Succession<'static> {
-    Succession { floor, random: 0, wall_ms: 0, members: b"" }
+    Succession { old_id: None, floor, random: 0, wall_ms: 0, members: b"" }
 }
 
 fn secured() -> Cluster {

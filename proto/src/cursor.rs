@@ -2,7 +2,11 @@
 //!
 //! A *cursor* is the text `CLUSTER:NAMESPACE:OBJECT:REVISION`, with the namespace percent-encoded. The client libraries
 //! and the HTTP interface accept each other's cursors, and consumers store them, so the format never changes.
+//!
+//! A restore, a recovery or a fork gives a cluster a new id, but its values keep their revisions. So a cursor of such a
+//! *predecessor* is still right, up to the last revision that the new cluster has taken over.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Makes and checks the cursors of one object.
@@ -20,12 +24,21 @@ pub enum Refused {
     Malformed(String),
     /// It is a cursor of another object, or of a revision that the cluster has not reached.
     OtherObject(String),
-    /// It is a cursor of another cluster, as after a restore.
+    /// It is a cursor of another cluster, or of a predecessor's object that this cluster never had.
     OtherCluster {
         /// The id of the cursor's cluster.
         meant: String,
         /// The id of the cluster that is followed.
         present: String,
+    },
+    /// It is a cursor of a predecessor, and has seen writes that this cluster lacks.
+    Ahead {
+        /// The id of the cursor's cluster.
+        meant: String,
+        /// The id of the cluster that is followed.
+        present: String,
+        /// The cursor of the predecessor's last revision that this cluster has.
+        restored: String,
     },
 }
 
@@ -45,11 +58,16 @@ impl Cursors {
         format!("{}:{}:{revision}", self.cluster, self.subject)
     }
 
-    /// The revision of a cursor.
+    /// The revision of a cursor. `predecessors` has the last revision of each predecessor, by its id.
     ///
     /// # Errors
-    /// Refuses anything but a cursor of this object, up to the cluster's `newest` revision.
-    pub fn revision_of(&self, cursor: &str, newest: u64) -> Result<u64, Refused> {
+    /// Refuses anything but a cursor of this object, up to the cluster's `newest` revision or a predecessor's last one.
+    pub fn revision_of(
+        &self,
+        cursor: &str,
+        newest: u64,
+        predecessors: &BTreeMap<String, u64>,
+    ) -> Result<u64, Refused> {
         let malformed = || Refused::Malformed(cursor.to_owned());
         let [meant, namespace, object, revision] = Vec::from_iter(cursor.split(':'))[..] else {
             return Err(malformed());
@@ -57,11 +75,16 @@ impl Cursors {
         let is_uuid = meant.split('-').map(str::len).eq([8, 4, 4, 4, 12])
             && meant.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'));
         let revision = revision.parse().ok().filter(|_| is_uuid).ok_or_else(malformed)?;
-        if meant != self.cluster {
+        let is_of_object = self.subject.split_once(':') == Some((namespace, object));
+        let last = predecessors.get(meant);
+        if meant != self.cluster && last.is_none_or(|last| revision > *last) {
             let (meant, present) = (meant.to_owned(), self.cluster.clone());
-            return Err(Refused::OtherCluster { meant, present });
+            return Err(match last.filter(|_| is_of_object) {
+                Some(last) => Refused::Ahead { meant, present, restored: self.at(*last) },
+                None => Refused::OtherCluster { meant, present },
+            });
         }
-        let fits = self.subject.split_once(':') == Some((namespace, object)) && revision <= newest;
+        let fits = is_of_object && revision <= newest;
         fits.then_some(revision).ok_or_else(|| Refused::OtherObject(cursor.to_owned()))
     }
 }
@@ -74,6 +97,11 @@ impl fmt::Display for Refused {
             Refused::OtherCluster { meant, present } => {
                 write!(f, "the cursor is of cluster {meant}, not {present}; start again without it")
             }
+            Refused::Ahead { meant, restored, .. } => write!(
+                f,
+                "the cursor has seen writes of cluster {meant} that a restore, a recovery or a fork \
+                 has left out; resume after {restored}, but a mirror must start again"
+            ),
         }
     }
 }

@@ -46,7 +46,7 @@ class Batch:
 
     revision: int
     values: dict[str, bytes | None]
-    """The values by key; None for a deleted key."""
+    """The values by key; None for a deleted key. The batch of a gap may have no values."""
     cursor: str
     """Store it after handling the batch, and pass it as ``after`` to resume."""
     after_gap: bool = field(default=False, compare=False)
@@ -83,16 +83,13 @@ class Follower:
     Iteration over a follower of ``turn.state`` ends when the work is asked to stop.
     """
 
-    def __init__(
-        self, context: Context, object_id: int, after: str | None, *, empty_batches: bool = False
-    ) -> None:
+    def __init__(self, context: Context, object_id: int, after: str | None) -> None:
         arguments.check("object_id", object_id, "int")
         arguments.check("after", after, "str | None")
         self._context = context
         self._object_id = object_id
         self._subject = f"{quote(context.namespace or 'default', safe='')}:{object_id}"
         self._after = trimmed(after or "")
-        self._wants_empty = empty_batches
         # Everything up to this revision is delivered or ready. None until the cursor is checked.
         self._position: int | None = None
         self._keys: set[str] = set()
@@ -112,8 +109,10 @@ class Follower:
 
         Raises:
             StaleFence: it is a follower of ``turn.state``, and the turn is over.
-            OtherCluster: the cursor or this ``Follower`` belongs to another cluster, as after a
-                restore. Start again without a cursor.
+            OtherCluster: the cursor or this ``Follower`` belongs to another cluster. After a
+                restore, a recovery or a fork, follow again from the stored cursor. If that cursor
+                has seen writes that are gone, ``fields["cursor"]`` says where to resume, but a
+                mirror must start again.
             BadRequest: the cursor is malformed, or not one of this object.
             NotFound: the object does not exist, or was removed.
         """
@@ -189,9 +188,9 @@ class Follower:
 
     async def _step(self) -> None:
         if self._position is None:
-            # Without a cursor, this page begins the list. With one, only its revision counts.
+            # Without a cursor, this page begins the list. With one, its items do not count.
             first = await self._page("", limit=1 if self._after else 0)
-            self._position = self._start(first.header.cluster_id, first.header.revision)
+            self._position = self._start(first)
             self._context = self._context.of(first.header.cluster_id)
             if self._scan is not None:
                 await self._list(self._scan, self._position, first)
@@ -203,21 +202,28 @@ class Follower:
         else:
             await self._receive(self._watch)
 
-    def _start(self, cluster: str, newest: int) -> int:
+    def _start(self, first: state_pb2.ListStateResponse) -> int:
         """Checks the cursor, and returns its revision."""
         if not self._after:
             return 0
         parts = _CURSOR.fullmatch(self._after)
         if not parts:
             raise BadRequest(Reason.BAD_CURSOR, f"the cursor {self._after!r} is malformed")
-        if parts[1] != cluster:
-            message = f"the cursor is of cluster {parts[1]}, not {cluster}; start again without it"
-            raise OtherCluster(
-                Reason.OTHER_CLUSTER, message, {"meant": parts[1], "present": cluster}
-            )
-        if parts[2] != self._subject or int(parts[3]) > newest:
+        meant, subject, revision = parts[1], parts[2], int(parts[3])
+        cluster, last = first.header.cluster_id, first.predecessors.get(meant)
+        if meant != cluster and (last is None or revision > last):
+            fields = {"meant": meant, "present": cluster}
+            message = f"the cursor is of cluster {meant}, not {cluster}; start again without it"
+            if last is not None and subject == self._subject:
+                fields["cursor"] = restored = f"{cluster}:{subject}:{last}"
+                message = (
+                    f"the cursor has seen writes of cluster {meant} that a restore, a recovery or "
+                    f"a fork has left out; resume after {restored}, but a mirror must start again"
+                )
+            raise OtherCluster(Reason.OTHER_CLUSTER, message, fields)
+        if subject != self._subject or revision > first.header.revision:
             raise BadRequest(Reason.BAD_CURSOR, f"{self._after!r} is not a cursor of this object")
-        return int(parts[3])
+        return revision
 
     async def _page(self, after: str, limit: int = 0) -> state_pb2.ListStateResponse:
         request = state_pb2.ListStateRequest(
@@ -225,6 +231,7 @@ class Follower:
             object_id=self._object_id,
             after_name=after,
             limit=limit,
+            with_predecessors=self._position is None and bool(self._after),
         )
         return await self._reading.run(lambda: self._context.read(calls.LIST_STATE, request))
 
@@ -278,6 +285,6 @@ class Follower:
         # Deletes go first, because a consumer that resumes halfway cannot find them again.
         if self._ready and self._ready[0][0] <= missing.first:
             self._ready[0][1].update(deletes)
-        elif deletes or (self._is_after_gap and self._wants_empty):
+        elif deletes or self._is_after_gap:
             self._ready.appendleft((missing.first, deletes))
         self._missing = None

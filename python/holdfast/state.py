@@ -172,18 +172,14 @@ class State:
         arguments.check("fence", fence, "AnyFence")
         return State(self._context, fences.joined(self._fence, fence))
 
-    def follow(
-        self, object_id: int, after: str | None = None, *, empty_batches: bool = False
-    ) -> Follower:
+    def follow(self, object_id: int, after: str | None = None) -> Follower:
         """Returns a ``Follower`` of an object's values, which connects when it is first read.
 
         Args:
             object_id: the id of the object.
             after: the cursor of the last batch that was handled. None or empty: from the start.
-            empty_batches: report a gap at once, even if its batch has no values. Otherwise
-                ``Batch.after_gap`` waits for the next change. A mirror needs this.
         """
-        return Follower(self._context, object_id, after, empty_batches=empty_batches)
+        return Follower(self._context, object_id, after)
 
     async def get_object_id(self, name: str, class_name: str) -> int:
         """Returns the id of an object; creates the object if it does not exist.

@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use holdfast_proto::cursor::{Cursors, Refused};
-use holdfast_proto::v1::Reason;
+use holdfast_proto::v1::{ListStateRequest, ListStateResponse, Reason};
 use tonic::Code;
 
-use super::state::listing::Page;
+use super::state::State;
 use super::state::turn_end::TurnEnd;
-use super::state::{State, StateItem};
 use super::watch::Watch;
 use super::watch::events::{Change, Event, WatchFilter, change, filter};
 use crate::base::{Errand, Error, trimmed};
@@ -38,12 +37,12 @@ type Write = (u64, String, Option<Vec<u8>>);
 pub struct Batch {
     /// The revision, which rises from batch to batch.
     pub revision: u64,
-    /// The values by key; `None` for a deleted key.
+    /// The values by key; `None` for a deleted key. The batch of a gap may have no values.
     pub values: BTreeMap<String, Option<Vec<u8>>>,
     /// Store it after handling the batch, and pass it to [`State::follow`] to resume.
     pub cursor: String,
     /// Whether history was lost before this batch, which may have hidden deletes. A mirror then lists the object, and
-    /// drops the keys that the list lacks. See [`Follower::with_empty_batches`].
+    /// drops the keys that the list lacks.
     pub after_gap: bool,
 }
 
@@ -70,8 +69,7 @@ pub struct Follower {
     /// The revision of an empty batch that is due.
     empty: Option<u64>,
     is_after_gap: bool,
-    wants_empty: bool,
-    reading: Errand<Page<StateItem>>,
+    reading: Errand<ListStateResponse>,
     phase: Phase,
 }
 
@@ -115,7 +113,6 @@ impl State {
             missing: None,
             empty: None,
             is_after_gap: false,
-            wants_empty: false,
             reading: Errand::new(),
             phase: Phase::Starting { after: trimmed(after.unwrap_or_default()).to_owned() },
         }
@@ -123,19 +120,13 @@ impl State {
 }
 
 impl Follower {
-    /// Reports a gap at once, even if its batch has no values. Otherwise [`Batch::after_gap`] waits for the next change.
-    /// A mirror needs this.
-    #[must_use]
-    pub fn with_empty_batches(self) -> Follower {
-        Follower { wants_empty: true, ..self }
-    }
-
     /// Waits for the next batch, through any outage. No batch is lost if you drop the future and call this again.
     ///
     /// # Errors
     /// Refused as:
-    /// - `OTHER_CLUSTER` if the cursor or this `Follower` belongs to another cluster, as after a restore. Start again
-    ///   without a cursor.
+    /// - `OTHER_CLUSTER` if the cursor or this `Follower` belongs to another cluster. After a restore, a recovery or a
+    ///   fork, follow again from the stored cursor. If that cursor has seen writes that are gone, the refusal's field
+    ///   `cursor` says where to resume, but a mirror must start again.
     /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object.
     /// - `UNKNOWN_OBJECT` if the object does not exist, or was removed.
     /// - `STALE_FENCE` if it comes from [`Turn::state`](crate::Turn::state), and the turn is over.
@@ -201,28 +192,37 @@ impl Follower {
     }
 
     async fn step(&mut self) -> Result<(), Error> {
-        let page = |after: &str, limit| -> BoxFuture<'static, Result<Page<StateItem>, Error>> {
-            let (state, object, after) = (self.client.state(), self.object, after.to_owned());
-            Box::pin(async move { state.list_page(object, &after, limit).await })
+        let page = |after: &str, checks_cursor: bool| -> BoxFuture<'static, _> {
+            let request = ListStateRequest {
+                read: self.client.read_options(),
+                namespace: self.client.namespace().to_owned(),
+                object_id: self.object,
+                after_name: after.to_owned(),
+                limit: checks_cursor.into(),
+                prefix: String::new(),
+                with_predecessors: checks_cursor,
+            };
+            let client = self.client.clone();
+            Box::pin(async move { client.read(request).await })
         };
         match &mut self.phase {
             Phase::Starting { after } => {
-                // Without a cursor, this page begins the list. With one, only its revision counts.
-                let first = self.reading.run(|| page("", (!after.is_empty()).into())).await?;
+                // Without a cursor, this page begins the list. With one, its items do not count.
+                let first = self.reading.run(|| page("", !after.is_empty())).await?;
                 let cluster = self.client.cluster_id().unwrap_or_default();
                 let namespace = Some(self.client.namespace()).filter(|name| !name.is_empty());
                 let cursors = Cursors::new(&cluster, namespace.unwrap_or("default"), self.object);
                 if after.is_empty() {
                     self.scan(Scan::default(), first);
                 } else {
-                    let revision = cursors.revision_of(after, first.revision);
+                    let revision = cursors.revision_of(after, read_at(&first), &first.predecessors);
                     self.watch_after(revision.map_err(|it| refusal(&it))?);
                 }
                 (self.cluster, self.cursors) = (Some(cluster.into()), Some(cursors));
             }
             Phase::Listing(scan) => {
                 let after = scan.keys.last().map_or("", String::as_str);
-                let page = self.reading.run(|| page(after, 0)).await?;
+                let page = self.reading.run(|| page(after, false)).await?;
                 let scan = std::mem::take(scan);
                 self.scan(scan, page);
             }
@@ -250,18 +250,19 @@ impl Follower {
     }
 
     /// Adds a page to a list, and finishes the list if it is the last.
-    fn scan(&mut self, mut scan: Scan, page: Page<StateItem>) {
-        let revision = *scan.revision.get_or_insert(page.revision);
+    fn scan(&mut self, mut scan: Scan, page: ListStateResponse) {
+        let last = read_at(&page);
+        let revision = *scan.revision.get_or_insert(last);
         for item in page.items {
             scan.keys.insert(item.name.clone());
             if (self.position + 1..=revision).contains(&item.mod_revision) {
-                scan.newer.push((item.mod_revision, item.name, Some(item.bytes)));
+                scan.newer.push((item.mod_revision, item.name, Some(item.value)));
             }
         }
         if page.more {
             self.phase = Phase::Listing(scan);
         } else {
-            self.finish(scan, revision, page.revision);
+            self.finish(scan, revision, last);
         }
     }
 
@@ -289,9 +290,13 @@ impl Follower {
         // Deletes go first, because a consumer that resumes halfway cannot find them again.
         let oldest = self.ready.front().map_or(first, |(at, ..)| first.min(*at));
         keys.into_iter().for_each(|name| self.ready.push_front((oldest, name, None)));
-        self.empty =
-            (self.is_after_gap && self.wants_empty && self.ready.is_empty()).then_some(first);
+        self.empty = (self.is_after_gap && self.ready.is_empty()).then_some(first);
     }
+}
+
+/// The revision at which a page was read.
+fn read_at(page: &ListStateResponse) -> u64 {
+    page.header.as_ref().map_or(0, |header| header.revision)
 }
 
 fn refusal(refused: &Refused) -> Error {
@@ -302,6 +307,14 @@ fn refusal(refused: &Refused) -> Error {
         }
         Refused::OtherCluster { meant, present } => {
             let fields = [("meant", meant.as_str()), ("present", present.as_str())];
+            Error::refused(Reason::OtherCluster, Code::FailedPrecondition, message, &fields)
+        }
+        Refused::Ahead { meant, present, restored } => {
+            let fields = [
+                ("meant", meant.as_str()),
+                ("present", present.as_str()),
+                ("cursor", restored.as_str()),
+            ];
             Error::refused(Reason::OtherCluster, Code::FailedPrecondition, message, &fields)
         }
     }

@@ -64,7 +64,9 @@ fn page(revision: u64, names: &[&str], more: bool) -> Action {
         ..Default::default()
     };
     let items = names.iter().map(item).collect();
-    Action::Reply(v1::ListStateResponse { header, items, more }.encode_to_vec())
+    Action::Reply(
+        v1::ListStateResponse { header, items, more, ..Default::default() }.encode_to_vec(),
+    )
 }
 
 #[tokio::test]

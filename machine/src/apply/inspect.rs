@@ -3,6 +3,7 @@
 //! This module is for tests and offline tools. A node does not need it to apply entries.
 
 use crate::apply::connectors::ROWS;
+use crate::apply::successor;
 use crate::base::digest::Digest;
 use crate::base::fault::{Fault, spell_key};
 use crate::base::header::{self, Header};
@@ -19,6 +20,7 @@ pub fn describe(key: &[u8], value: Option<&[u8]>) -> Result<String, Fault> {
         });
     }
     table::describe(key, value)
+        .or_else(|| successor::describe(key, value))
         .or_else(|| ROWS.iter().find_map(|rows| (rows.describe)(key, value)))
         .unwrap_or_else(|| Ok(format!("row {} of no known table", spell_key(key))))
 }

@@ -13,6 +13,10 @@
 //! - Removals that had begun are complete, by the same ticks.
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
+//! - The old cluster becomes a *predecessor*, and so do its own predecessors. No entry reads or changes their rows, so
+//!   they need no feature level: a release that does not know the table stores, sends and digests it like any other.
+
+use std::collections::BTreeMap;
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Entry, Request, sessions_from};
@@ -20,9 +24,9 @@ use crate::apply::machine::{Applied, Payload};
 use crate::base::fault::Fault;
 use crate::base::header::LogPosition;
 use crate::base::level;
-use crate::base::limits::LEASE_TTL_MS_MAX;
+use crate::base::limits::{LEASE_TTL_MS_MAX, PREDECESSORS_MAX};
 use crate::base::rows::{Kind, Made, State};
-use crate::base::table::Counter;
+use crate::base::table::{Counter, Described, Table, Txn};
 use crate::connectors::ownership::{leases, withheld};
 use crate::connectors::trust;
 use crate::connectors::values::lifetimes;
@@ -31,9 +35,14 @@ use crate::connectors::values::lifetimes;
 const IDS: [Counter; 4] =
     [Counter::Objects, Counter::Masters, Counter::ChangeSources, Counter::StoredObjects];
 
+/// The last revision of each predecessor that this cluster has, by the predecessor's id.
+const PREDECESSORS: Table<String, u64> = Table::new(0x02, "predecessor");
+
 /// The parameters for founding a new cluster from an old cluster's state.
 #[derive(Clone, Copy, Debug)]
 pub struct Succession<'a> {
+    /// The id of the old cluster; `None` if the state has never belonged to a cluster.
+    pub old_id: Option<&'a str>,
     /// A number above all revisions and id counters of earlier clusters.
     pub floor: u64,
     /// Random bits that determine where session ids begin, as in [`Request::raise`].
@@ -48,7 +57,7 @@ impl State {
     /// Turns this state into the initial state of a successor cluster. The new state refers only to bodies that the old
     /// state referred to.
     pub fn into_successor(mut self, succession: Succession<'_>) -> Result<State, Fault> {
-        let Succession { floor, random, wall_ms, members } = succession;
+        let Succession { old_id, floor, random, wall_ms, members } = succession;
         let old = self.clone();
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
         let first_revision = above(self.header.revision);
@@ -77,6 +86,9 @@ impl State {
                 counter.set(txn, above(counter.get(txn.view())?))?;
             }
             trust::revoke(txn, |_| true)?;
+            if let Some(id) = old_id {
+                add_predecessor(txn, id, old.header.revision)?;
+            }
             Counter::FirstRevision.set(txn, first_revision)?;
             Counter::SessionsFrom.set(txn, sessions_from(random))
         })?;
@@ -95,6 +107,12 @@ impl State {
     /// cluster. 0 if there was no earlier cluster, or if an older release founded this cluster.
     pub fn first_revision(&self) -> Result<u64, Fault> {
         Counter::FirstRevision.get(self.view())
+    }
+
+    /// The ids of the clusters that this one continues, each with its last revision that this cluster has. It lacks a
+    /// cluster whose successor was founded by release 0.12.0 or an older one.
+    pub fn predecessors(&self) -> Result<BTreeMap<String, u64>, Fault> {
+        PREDECESSORS.scan_all(self.view()).collect()
     }
 
     /// Returns the initial state of a cluster that forms from a seed file. Applies `commands`, which secure the
@@ -124,4 +142,21 @@ impl State {
         let (index, term) = self.header.applied.map_or((0, 1), |at| (at.index + 1, at.term.max(1)));
         self.apply(LogPosition { index, term }, payload)
     }
+}
+
+/// Records a predecessor, and forgets the oldest one beyond the limit.
+fn add_predecessor(txn: &mut Txn<'_>, id: &str, last_revision: u64) -> Result<(), Fault> {
+    PREDECESSORS.put(txn, id, &last_revision)?;
+    let all: Vec<(String, u64)> = PREDECESSORS.scan_all(txn.view()).collect::<Result<_, _>>()?;
+    if all.len() > PREDECESSORS_MAX
+        && let Some((oldest, _)) = all.iter().min_by_key(|(_, revision)| *revision)
+    {
+        PREDECESSORS.delete(txn, oldest.as_str());
+    }
+    Ok(())
+}
+
+/// Formats a row of a predecessor as readable text.
+pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
+    PREDECESSORS.describe(key, value)
 }

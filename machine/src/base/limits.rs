@@ -180,6 +180,8 @@ pub const NAMES_PER_GET_MAX: usize = 256;
 pub const FENCES_MAX: u64 = 64;
 /// Number of lost grants of locks that the cluster remembers. Their rows take about 1.5 MiB.
 pub const LOST_GRANTS_MAX: u64 = 65_536;
+/// Number of predecessors that a cluster remembers. A consumer that resumes gets them all, in about 3 KiB.
+pub const PREDECESSORS_MAX: usize = 64;
 
 /// Maximum number of credentials, and also of invitations, so that a single response can list them all.
 pub const CREDENTIALS_MAX: u64 = 1024;

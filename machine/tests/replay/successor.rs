@@ -12,7 +12,8 @@ const FLOOR: u64 = 1 << 50;
 const KEPT: [u8; 7] = [0x20, 0x21, 0x22, 0x26, 0x31, 0x41, 0x50];
 
 pub(crate) fn check(old: &State) {
-    let succession = Succession { floor: FLOOR, random: 7, wall_ms: 0, members: b"one" };
+    let succession =
+        Succession { old_id: Some("old"), floor: FLOOR, random: 7, wall_ms: 0, members: b"one" };
     let new = old.clone().into_successor(succession).expect("no fault");
     assert_eq!(new.audit(), Ok(Vec::new()));
     assert_eq!(kept(&new), kept(old));
@@ -22,6 +23,7 @@ pub(crate) fn check(old: &State) {
     check_locks(old, &new).expect("no fault");
     check_claims(old, &new).expect("no fault");
     assert_eq!(new.first_revision(), Ok(FLOOR));
+    assert_eq!(new.predecessors(), Ok([("old".to_owned(), old.header().revision)].into()));
     assert!(new.header().revision >= FLOOR);
     assert_eq!(new.header().level, old.header().level.max(level::PEER_MIN));
     let bodies: Vec<_> = objects::chunks(old).collect();

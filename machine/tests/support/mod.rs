@@ -32,7 +32,8 @@ impl Cluster {
 
     /// A cluster that continues this one, with a new session.
     pub(crate) fn successor(&self) -> Cluster {
-        let succession = Succession { floor: 1 << 50, random: 7, wall_ms: 0, members: b"" };
+        let succession =
+            Succession { old_id: None, floor: 1 << 50, random: 7, wall_ms: 0, members: b"" };
         let state = self.state.clone().into_successor(succession).expect("no fault");
         Cluster::resume(state)
     }

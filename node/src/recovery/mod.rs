@@ -62,8 +62,13 @@ pub fn restore_from(
     let (head, mut reader) = Reader::open(file).map_err(failed)?;
     let founded = Target::fill(data_dir, Owner::of(data_dir), |target| {
         let state = read_state(&head, &mut reader).map_err(failed)?;
-        let origin =
-            Origin { unix_ms: head.unix_ms, is_insecure: false, replaces: None, key: None };
+        let origin = Origin {
+            cluster_id: head.cluster_id.clone(),
+            unix_ms: head.unix_ms,
+            is_insecure: false,
+            replaces: None,
+            key: None,
+        };
         target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))
     })?;
     Ok((head, founded))

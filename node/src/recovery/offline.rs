@@ -197,6 +197,7 @@ impl Survivor {
             trust => trust.ok(),
         };
         let origin = Origin {
+            cluster_id: self.survey.cluster_id.clone(),
             unix_ms: self.survey.unix_ms.unwrap_or(0),
             // Older releases have no TRUST file, and do not protect their connections.
             is_insecure: trust.as_ref().is_some_and(|trust| {

@@ -64,6 +64,8 @@ pub enum Clock {
 
 /// Facts about the backup or the surviving directory from which the new cluster takes its state.
 pub(super) struct Origin {
+    /// The id of the source's cluster.
+    pub(super) cluster_id: String,
     /// The latest timestamp in the source, in milliseconds since 1970.
     pub(super) unix_ms: u64,
     /// Whether the old cluster allowed unencrypted connections on non-loopback addresses. Backups do not record this.
@@ -125,7 +127,8 @@ impl Target {
         let member =
             Member { incarnation: identity.incarnation, key, promote: true, ..Member::default() };
         let members = &found::alone(NODE_ID, member).map_err(failed)?;
-        let succession = Succession { floor, random: rand::random(), wall_ms, members };
+        let old_id = Some(origin.cluster_id.as_str());
+        let succession = Succession { old_id, floor, random: rand::random(), wall_ms, members };
         let state = old.into_successor(succession).map_err(|fault| inconsistent(&fault))?;
         if let Some(broken) = state.audit().map_err(|fault| inconsistent(&fault))?.first() {
             return Err(inconsistent(broken));

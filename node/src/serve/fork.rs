@@ -144,10 +144,10 @@ fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
     let members = Membership::new(old.membership().get_joint_config().clone(), members);
     let members = &codec::encode(&members.map_err(damaged)?);
     let wall_ms = runtime::wall_ms();
-    let floor = wall_ms.saturating_mul(1000);
+    let (old_id, floor) = (Some(fork.from.as_str()), wall_ms.saturating_mul(1000));
     state.skip_to(LogPosition { term: fork.term, index: fork.index });
     state
-        .into_successor(Succession { floor, random: rand::random(), wall_ms, members })
+        .into_successor(Succession { old_id, floor, random: rand::random(), wall_ms, members })
         .map_err(damaged)
 }
 

@@ -136,9 +136,12 @@ fn first_state(seed: Seed, members: &[u8]) -> io::Result<State> {
         Command::Secure { authority, admin },
         Command::Seed { hash: Some(secret.hash()), admit: names, revoke: BTreeSet::new() },
     ];
-    State::seeded(Succession { floor, random: rand::random(), wall_ms, members }, commands)
-        .map_err(io::Error::other)?
-        .ok_or_else(|| io::Error::other("the seed's CA is too large"))
+    State::seeded(
+        Succession { old_id: None, floor, random: rand::random(), wall_ms, members },
+        commands,
+    )
+    .map_err(io::Error::other)?
+    .ok_or_else(|| io::Error::other("the seed's CA is too large"))
 }
 
 fn is_empty(dir: &DataDir) -> bool {

@@ -82,7 +82,9 @@ class Told:
             # Stored objects have ids of another kind under the same name.
             elif field.message_type is not None and field.name != "stored_object_changed":
                 for part in [value] if isinstance(value, Message) else value:
-                    self.take_in(part)
+                    # A map yields its keys, and has no ids.
+                    if isinstance(part, Message):
+                        self.take_in(part)
 
     def has(self, ids: set[Id]) -> bool:
         """Whether the cluster has returned all of these ids."""

@@ -409,30 +409,41 @@ class ObjectItem(_message.Message):
     def __init__(self, object_id: _Optional[int] = ..., name: _Optional[str] = ..., class_name: _Optional[str] = ...) -> None: ...
 
 class ListStateRequest(_message.Message):
-    __slots__ = ("read", "namespace", "object_id", "after_name", "limit", "prefix")
+    __slots__ = ("read", "namespace", "object_id", "after_name", "limit", "prefix", "with_predecessors")
     READ_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
     AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
+    WITH_PREDECESSORS_FIELD_NUMBER: _ClassVar[int]
     read: _common_pb2.ReadOptions
     namespace: str
     object_id: int
     after_name: str
     limit: int
     prefix: str
-    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., after_name: _Optional[str] = ..., limit: _Optional[int] = ..., prefix: _Optional[str] = ...) -> None: ...
+    with_predecessors: bool
+    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., after_name: _Optional[str] = ..., limit: _Optional[int] = ..., prefix: _Optional[str] = ..., with_predecessors: bool = ...) -> None: ...
 
 class ListStateResponse(_message.Message):
-    __slots__ = ("header", "items", "more")
+    __slots__ = ("header", "items", "more", "predecessors")
+    class PredecessorsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    PREDECESSORS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     items: _containers.RepeatedCompositeFieldContainer[StateItem]
     more: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., items: _Optional[_Iterable[_Union[StateItem, _Mapping[str, _Any]]]] = ..., more: bool = ...) -> None: ...
+    predecessors: _containers.ScalarMap[str, int]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., items: _Optional[_Iterable[_Union[StateItem, _Mapping[str, _Any]]]] = ..., more: bool = ..., predecessors: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ExportRequest(_message.Message):
     __slots__ = ("read", "namespace")

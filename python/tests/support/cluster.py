@@ -140,6 +140,14 @@ class Cluster:
             shutil.rmtree(self.data_dir(node))
         self.form()
 
+    def restore(self, backup: Path) -> None:
+        """Kills all nodes, deletes their data, and restores a backup at the same ports."""
+        self.kill()
+        for node in self.nodes:
+            shutil.rmtree(self.data_dir(node))
+        self.run("restore", str(backup), "--data-dir", str(self.data_dir(0)))
+        self.up()
+
     def leader(self) -> int:
         """Returns the leader, waiting until there is one."""
 

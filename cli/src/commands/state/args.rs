@@ -162,9 +162,6 @@ pub(crate) enum StateVerb {
         /// Resume after the batch with this cursor; if empty, begin with the oldest value
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
-        /// Report a gap in the history at once, even if its batch has no values; a mirror needs this
-        #[arg(long)]
-        empty_batches: bool,
     },
     /// Export all rows of the namespace with their ids, as JSON lines or into a Buildbot database
     Export {
@@ -239,7 +236,8 @@ Empty lines and lines that begin with # are ignored. Example:
 const FOLLOW_HELP: &str = "\
 Prints one batch for each revision, as one line with -o jsonl. Store its cursor after handling it. \
 If the nodes no longer have the history, only the latest value of each key is printed, and only the deletes of keys \
-that this process has seen. In JSON, the next batch then has after_gap set to true.";
+that this process has seen. The first batch after such a gap, which may be empty, begins with a line gap; in JSON it has \
+after_gap set to true. A cursor outlasts a restore that has all the writes that it has seen.";
 
 const IMPORT_HELP: &str = "\
 An export is imported with its ids, and refused if it is incomplete. To load values, write one on each line; \

@@ -13,26 +13,21 @@ use crate::words::ObjectName;
 /// How often an object that does not exist yet is looked up.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const START_AGAIN: &str = "follow without --after to get all present values again";
-
-pub(super) struct Options<'a> {
-    pub(super) after: Option<&'a str>,
-    pub(super) wants_empty: bool,
-}
+const MIRROR_STARTS_AGAIN: &str = "a mirror drops its copy, and follows without --after";
+const RESUME: &str = "follow again with --after and the last cursor, which can outlast a restore";
 
 pub(super) async fn run(
     connection: &Connection,
     object: &ObjectName,
-    Options { after, wants_empty }: Options<'_>,
+    after: Option<&str>,
     output: Output,
 ) -> Outcome<Exit> {
     leave_with_reader();
     // Scripts read JSON from this command for days, and their logs should say why nothing arrives.
     let notes = Output { format: Format::Text };
     let id = found(connection, object, after, notes).await?;
+    let cluster = connection.client.cluster_id();
     let mut follower = connection.client.state().follow(id, after);
-    if wants_empty {
-        follower = follower.with_empty_batches();
-    }
     let mut lines = LineBuffer::new();
     let error = loop {
         let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
@@ -42,9 +37,15 @@ pub(super) async fn run(
         }
     };
     let failure = connection.explain(&error).await;
-    let is_of_cursor =
-        matches!(error.known_reason(), Some(Reason::OtherCluster | Reason::BadCursor));
-    Err(if is_of_cursor { failure.help(START_AGAIN) } else { failure })
+    let was_replaced = connection.client.cluster_id() != cluster;
+    Err(match (error.known_reason(), &error) {
+        (_, Error::Refused { fields, .. }) if let Some(restored) = fields.get("cursor") => {
+            failure.help(format!("follow with --after {restored}; {MIRROR_STARTS_AGAIN}"))
+        }
+        (Some(Reason::OtherCluster), _) if was_replaced => failure.help(RESUME),
+        (Some(Reason::OtherCluster | Reason::BadCursor), _) => failure.help(START_AGAIN),
+        _ => failure,
+    })
 }
 
 /// Returns the object's id. Waits for the cluster, and without a cursor also for the object.
@@ -76,6 +77,9 @@ fn print(lines: &mut LineBuffer, batch: &Batch, output: Output) {
     let Batch { revision, values, cursor, after_gap, .. } = batch;
     match output.format {
         Format::Text => {
+            if *after_gap {
+                lines.text("gap");
+            }
             for (key, value) in values {
                 lines.text(&match value {
                     Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),

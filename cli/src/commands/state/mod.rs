@@ -102,9 +102,8 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             key_of(object, key, fence, &None).delete(*if_revision).await
         }
         StateVerb::Txn { steps, fence } => txn::run(connection, fence, steps, output).await,
-        StateVerb::Follow { object, after, empty_batches } => {
-            let options = follow::Options { after: after.as_deref(), wants_empty: *empty_batches };
-            follow::run(connection, object, options, output).await
+        StateVerb::Follow { object, after } => {
+            follow::run(connection, object, after.as_deref(), output).await
         }
         StateVerb::Drop { object, force, fence } => {
             let id = Source::cluster(connection, false).existing(object).await?;

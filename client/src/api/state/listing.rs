@@ -129,6 +129,7 @@ impl State {
             after_name: after.to_owned(),
             limit,
             prefix: prefix.to_owned(),
+            with_predecessors: false,
         };
         let response = self.client.read(request).await?;
         Ok(Page {

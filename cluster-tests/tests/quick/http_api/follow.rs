@@ -70,8 +70,7 @@ async fn as_printed(
     after: &str,
     count: usize,
 ) -> anyhow::Result<Vec<String>> {
-    let script =
-        "exec holdfast state follow o --namespace 'a b:c' -o jsonl --empty-batches --after \"$0\"";
+    let script = "exec holdfast state follow o --namespace 'a b:c' -o jsonl --after \"$0\"";
     let mut command = Child::start(shell(cluster)?.args(["-c", script, after]))?;
     let mut batches = Vec::new();
     for _ in 0..count {

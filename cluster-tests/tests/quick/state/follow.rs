@@ -70,13 +70,16 @@ async fn a_gap_of_only_deletes_is_reported_once() -> anyhow::Result<()> {
     state.delete(object, "gone").await?;
     cluster.stop(0).await?;
     cluster.start_node(0)?;
-    let mut mirror = state.follow(object, Some(&first.cursor)).with_empty_batches();
+    let mut mirror = state.follow(object, Some(&first.cursor));
     let empty = tokio::time::timeout(HANG, mirror.next()).await??;
     assert!(!first.after_gap && empty.after_gap && empty.values.is_empty());
-    let script = r#"holdfast state follow o --after "$0" --empty-batches -o jsonl | head -1"#;
+    let script = r#"holdfast state follow o --after "$0" -o jsonl | head -1"#;
     let line =
         String::from_utf8(shell(&cluster)?.args(["-c", script, &first.cursor]).output()?.stdout)?;
     assert!(line.contains(r#""after_gap":true"#) && line.contains(r#""items":[]"#), "{line}");
+    let script = r#"holdfast state follow o --after "$0" | head -2"#;
+    let text = shell(&cluster)?.args(["-c", script, &first.cursor]).output()?.stdout;
+    assert_eq!(String::from_utf8(text)?, format!("gap\ncursor  {}\n", empty.cursor));
 
     state.set(object, "new", "1").await?;
     assert!(!mirror.next().await?.after_gap);

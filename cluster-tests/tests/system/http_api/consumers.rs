@@ -27,7 +27,7 @@ async fn through_kills_restarts_and_a_cut() -> anyhow::Result<()> {
     let cluster = &Cluster::start(3, Options { network: true, ..Options::electing() }).await?;
     let haproxy = Front::start(Kind::Haproxy, cluster, &cluster.endpoints()).await?;
     let nginx = Front::start(Kind::Nginx, cluster, &cluster.endpoints()).await?;
-    let script = "exec holdfast state follow o -o jsonl --empty-batches";
+    let script = "exec holdfast state follow o -o jsonl";
     let command = Child::start(shell(cluster)?.args(["-c", script]))?;
     let mut all = [
         Consumer { name: "command", process: command, batches: BTreeMap::new() },

@@ -225,7 +225,7 @@ impl Copies {
     }
 }
 
-async fn has_forked(cluster: &Cluster, old: &str) -> anyhow::Result<()> {
+pub(super) async fn has_forked(cluster: &Cluster, old: &str) -> anyhow::Result<()> {
     let is_new =
         async || cluster.status(0).await.ok().filter(|it| it.header.cluster_id != old && it.ready);
     cluster.wait("the nodes are a new cluster", is_new).await?;

@@ -3,6 +3,7 @@
 mod acts;
 pub(crate) mod backup;
 mod copies;
+mod cursors;
 mod first_steps;
 mod founding;
 mod identity;

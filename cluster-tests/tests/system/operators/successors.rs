@@ -18,7 +18,7 @@ const OLD: &str = r#"trap '' TERM; exec 9>"$0"; flock 9; echo runs >&2; exec sle
 const NEXT: &str = r#"flock --nonblock "$0" echo alone >&2 || echo together >&2"#;
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+pub(super) enum Way {
     Fork,
     Recover,
     Restore,
@@ -77,6 +77,14 @@ async fn succeed(cluster: &Cluster, way: Way) -> anyhow::Result<()> {
         cluster.ok("backup @/file")?;
         renewed(cluster).await?;
     }
+    if let Some(said) = replace(cluster, way)? {
+        ensure!(said.contains("withholds 2 locks") && said.contains("cannot know"), "{said}");
+    }
+    Ok(())
+}
+
+/// Kills the nodes, and starts their successor; a restore reads `@/file`. Returns what its command has printed.
+pub(super) fn replace(cluster: &Cluster, way: Way) -> anyhow::Result<Option<String>> {
     cluster.kill_all();
     let original = |index: usize| cluster.dir().join(format!("original-{index}"));
     (0..cluster.size())
@@ -85,15 +93,16 @@ async fn succeed(cluster: &Cluster, way: Way) -> anyhow::Result<()> {
         Way::Recover => "recover @/original-0 --into @/n1",
         Way::Restore => "restore @/file --data-dir @/n1",
         Way::Fork => {
-            return (0..cluster.size()).try_for_each(|index| {
+            for index in 0..cluster.size() {
                 copy_dir(&original(index), &cluster.data_dir(index))?;
-                cluster.start_node_with(index, &["--moved".to_owned()])
-            });
+                cluster.start_node_with(index, &["--moved".to_owned()])?;
+            }
+            return Ok(None);
         }
     };
     let said = cluster.ok(line)?;
-    ensure!(said.contains("withholds 2 locks") && said.contains("cannot know"), "{said}");
-    cluster.start_node(0)
+    cluster.start_node(0)?;
+    Ok(Some(said))
 }
 
 /// Waits until the holder of `deploy` has renewed its lease.

@@ -17,7 +17,8 @@ use crate::quick::http_api::shell;
 const FAULTS: [&str; 5] = ["none", "kill the leader", "roll", "partition", "kill all"];
 /// Uses only built-in commands, so that nothing writes after a kill. The last line of its file is the cursor.
 const SHELL: &str = r#"while read -r first second _; do
-  if [ "$first" = cursor ]; then echo "$second" >>shell.cursor; else echo "$second" >>shell.log; fi
+  if [ "$first" = cursor ]; then echo "$second" >>shell.cursor
+  elif [ "$first" != gap ]; then echo "$second" >>shell.log; fi
 done <pipe"#;
 const FOLLOW: &str =
     r#"exec holdfast state follow items --timeout 1m --after "$(tail -n 1 shell.cursor)" >pipe"#;

@@ -40,7 +40,7 @@ async fn run(cluster: &Cluster, seed: u64) -> anyhow::Result<()> {
     let [mut running, mut resumed] = [(); 2].map(|()| Mirror {
         state: state.clone(),
         object,
-        follower: state.follow(object, None).with_empty_batches(),
+        follower: state.follow(object, None),
         random: StdRng::seed_from_u64(seed),
         values: Values::new(),
         last: None,
@@ -54,7 +54,7 @@ async fn run(cluster: &Cluster, seed: u64) -> anyhow::Result<()> {
     fault(cluster, "partition").await?;
     running.follow(write()).await?;
     let cursor = resumed.last.as_ref().map(|batch| batch.cursor.as_str());
-    resumed.follower = state.follow(object, cursor).with_empty_batches();
+    resumed.follower = state.follow(object, cursor);
     resumed.follow(write()).await
 }
 

@@ -250,7 +250,10 @@ pub(super) async fn list_state(
     );
     let page = call.node.checked(page)?.ok_or_else(|| unknown_object(&call, object, &state))?;
     let items = page.items.iter().map(|it| item(&call, it)).collect();
-    call.sized(v1::ListStateResponse { header: call.header(&state), items, more: page.more })
+    let predecessors = request.with_predecessors.then(|| state.predecessors()).transpose();
+    let predecessors = call.node.checked(predecessors)?.unwrap_or_default();
+    let (header, more) = (call.header(&state), page.more);
+    call.sized(v1::ListStateResponse { header, items, more, predecessors })
 }
 
 /// The lifetime that a request asks for. On the wire, 0 means none.

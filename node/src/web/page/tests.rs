@@ -257,8 +257,13 @@ fn a_healthy_cluster_is_shown_in_order() {
 fn a_full_cluster_shows_its_refusals_its_sizes_and_what_it_withholds() {
     let mut site = Site::new();
     site.ask_for_lock("deploy", "make");
-    let succession =
-        holdfast_machine::Succession { floor: 1000, random: 0, wall_ms: NOW_MS, members: &[] };
+    let succession = holdfast_machine::Succession {
+        old_id: None,
+        floor: 1000,
+        random: 0,
+        wall_ms: NOW_MS,
+        members: &[],
+    };
     site.state = site.state.into_successor(succession).unwrap();
     site.facts.health.verdict = Verdict::Degraded.into();
     let report = site.facts.health.members[1].report.as_mut().unwrap();

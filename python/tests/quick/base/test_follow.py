@@ -112,6 +112,39 @@ def test_it_outlasts_lost_history_but_not_its_cluster():
                 next(old)
 
 
+# guarantee: safe-restore
+def test_a_cursor_outlasts_a_restore_that_has_its_writes(tmp_path):
+    with run_cluster(1) as cluster, cluster.client() as client:
+        object_id, other = (client.state.get_object_id(name, "A") for name in "ab")
+        running = client.state.follow(object_id)
+
+        def write(key):
+            client.state.set(object_id, key, b"")
+            return next(running).cursor
+
+        early, last = write("a"), write("b")
+        cluster.run("backup", str(tmp_path / "backup"))
+        later = write("lost")
+        cluster.restore(tmp_path / "backup")
+        with pytest.raises(OtherCluster):
+            next(running)
+
+        # The same client goes on, once it has looked the ids up again.
+        assert [client.state.get_object_id(name, "A") for name in "ab"] == [object_id, other]
+        with pytest.raises(OtherCluster, match="a mirror must start again") as refused:
+            next(client.state.follow(object_id, later))
+        restored = refused.value.fields["cursor"]
+        assert restored in str(refused.value)
+        assert restored.partition(":")[2] == last.partition(":")[2]
+        for cursor, expected in [(early, {"b": b""}), (last, {}), (restored, {})]:
+            batch = next(client.state.follow(object_id, cursor))
+            assert (batch.after_gap, batch.values) == (True, expected)
+        with pytest.raises(BadRequest, match="not a cursor of this object"):
+            next(client.state.follow(other, early))
+        with pytest.raises(OtherCluster, match="start again without it"):
+            next(client.state.follow(other, later))
+
+
 @pytest.fixture
 def lose_history(monkeypatch):
     """Returns a function that makes the next watch end as compacted."""
@@ -145,20 +178,18 @@ def test_changes_between_two_pages_after_a_gap_come_once(
     assert values(follower, 3) == [{"y": None}, {"z": b"1"}, {"z": None}]
 
 
-@pytest.mark.parametrize("empty_batches", [False, True])
-def test_a_gap_of_only_deletes_is_reported_once(client, object_id, lose_history, empty_batches):
-    client.state.set(object_id, "gone", b"")
-    first = next(client.state.follow(object_id))
-    client.state.delete(object_id, "gone")
+@in_flavours()
+async def test_a_gap_of_only_deletes_is_reported_once(own, object_id, lose_history):
+    await got(own.state.set(object_id, "gone", b""))
+    first = await got(own.state.follow(object_id).next(HANG))
+    await got(own.state.delete(object_id, "gone"))
     lose_history()
-    follower = client.state.follow(object_id, first.cursor, empty_batches=empty_batches)
-    reading = begin(lambda: [first, next(follower), next(follower)])
-    wait_until(lambda: (follower._core._position or 0) > first.revision, "it has listed")
-    for key in "ab":
-        client.state.set(object_id, key, b"")
-    batches = reading.result(HANG)
+    follower = own.state.follow(object_id, first.cursor)
+    empty = await got(follower.next(HANG))
+    await got(own.state.set(object_id, "a", b""))
+    batches = [first, empty, await got(follower.next(HANG))]
     assert [batch.after_gap for batch in batches] == [False, True, False]
-    assert batches[1].values == ({} if empty_batches else {"a": b""})
+    assert [batch.values for batch in batches] == [{"gone": b""}, {}, {"a": b""}]
 
 
 def test_a_collected_follower_or_watch_is_closed(client, object_id):

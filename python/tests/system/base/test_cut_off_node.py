@@ -46,7 +46,7 @@ class Mirror:
         self.resume()
 
     def resume(self):
-        self.follower = self.state.follow(self.object_id, self.cursor, empty_batches=True)
+        self.follower = self.state.follow(self.object_id, self.cursor)
 
     async def step(self):
         with contextlib.suppress(asyncio.TimeoutError):

@@ -41,23 +41,64 @@ def killed_afterwards(command, directory, environment):
         process.wait(HANG)
 
 
-# guarantee: state-commits, follow
-@pytest.mark.parametrize(
-    ("program", "file"),
-    [(sys.executable, "tally.py"), ("bash", "tally.sh")],
-    ids=["python", "http"],
-)
-def test_a_consumer_that_is_killed_has_each_effect_once(tmp_path, program, file):
+@pytest.fixture(params=[(sys.executable, "tally.py"), ("bash", "tally.sh")], ids=["python", "http"])
+def command(request, tmp_path):
+    """The command of one of the guide's consumers, which is saved in ``tmp_path``."""
+    _, file = request.param
     (block,) = (block for block in blocks(PAGE) if block.file == file)
     (tmp_path / file).write_text(block.code)
+    return request.param
+
+
+def environment_of(cluster):
+    return {
+        **cluster.environment,
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(ROOT / "python"),
+        "HOLDFAST_ENDPOINTS": cluster.text,
+        "URL": f"http://{cluster.text}",
+    }
+
+
+# guarantee: follow, safe-restore
+def test_a_consumer_has_each_effect_once_across_a_restore(tmp_path, command):
+    with run_cluster(1) as cluster:
+
+        def consume(*amounts):
+            """Adds orders, lets the consumer catch up, and returns its total."""
+            with cluster.client() as client:
+                orders, tally = (client.state.object(name, "cli") for name in ("orders", "tally"))
+                for amount in amounts:
+                    orders.create(f"id-{amount}", amount)
+                header = client.cluster.members().header
+                newest = orders.get_item(f"id-{amounts[-1]}").mod_revision if amounts else 0
+
+                def has_caught_up():
+                    assert process.poll() is None, "the consumer has ended"
+                    cursor = tally.get("cursor", ":0").split(":")
+                    return cursor[0] == header.cluster_id and int(cursor[-1]) >= newest
+
+                with killed_afterwards(command, tmp_path, environment_of(cluster)) as process:
+                    wait_until(has_caught_up, "the orders are consumed")
+                return tally.get("total")
+
+        assert consume(1, 2) == 3
+        cluster.run("state", "create", "orders", "id-4", "4")
+        cluster.run("backup", str(tmp_path / "waiting"))
+        # The restore undoes this order, the effects of both, and the cursor.
+        assert consume(8) == 15
+        cluster.restore(tmp_path / "waiting")
+        assert consume(16) == 23
+        # No order waits in this backup, so the consumer gets an empty batch.
+        cluster.run("backup", str(tmp_path / "idle"))
+        cluster.restore(tmp_path / "idle")
+        assert consume() == 23
+        assert consume(32) == 55
+
+
+# guarantee: state-commits, follow
+def test_a_consumer_that_is_killed_has_each_effect_once(tmp_path, command):
     with run_cluster(1) as cluster, cluster.client() as client:
-        environment = {
-            **cluster.environment,
-            "PATH": os.environ["PATH"],
-            "PYTHONPATH": str(ROOT / "python"),
-            "HOLDFAST_ENDPOINTS": cluster.text,
-            "URL": f"http://{cluster.text}",
-        }
         orders, tally = (client.state.object(name, "cli") for name in ("orders", "tally"))
         totals = client.state.follow(client.state.get_object_id("tally", "cli"))
         # The first batch shows that the follower sees each later change.
@@ -71,7 +112,7 @@ def test_a_consumer_that_is_killed_has_each_effect_once(tmp_path, program, file)
         def consume_until(count):
             """Runs the consumer as a service manager would, and kills it soon after that order."""
             while True:
-                with killed_afterwards([program, file], tmp_path, environment) as process:
+                with killed_afterwards(command, tmp_path, environment_of(cluster)) as process:
                     wait_until(
                         lambda: consumed() >= count or process.poll() is not None,
                         f"order {count} is consumed",
@@ -95,4 +136,4 @@ def test_a_consumer_that_is_killed_has_each_effect_once(tmp_path, program, file)
             assert int(totals.next(HANG).values["total"]) == total
         assert tally.get("total") == total
         totals.close()
-        report(f"kills of {file} with orders waiting", f"{busy} of {KILLS}")
+        report(f"kills of {command[1]} with orders waiting", f"{busy} of {KILLS}")

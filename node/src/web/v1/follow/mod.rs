@@ -43,6 +43,7 @@ use crate::runtime;
 use follower::{Follower, Start};
 
 const START_AGAIN: &str = "follow without after and Last-Event-ID to get all present values again";
+const RESUME: &str = "store the member cursor, and follow after it; a mirror drops its copy, and follows without one";
 
 pub(super) async fn get(call: Call) -> Result<Response> {
     let object = ObjectName::of(&call.query)?;
@@ -63,14 +64,14 @@ pub(super) async fn get(call: Call) -> Result<Response> {
 }
 
 /// Whether a request comes from a client that gives up for good after any status but 200 (HTML Standard, 9.2.3).
-pub(in crate::web) fn is_event_source(request: &Request) -> bool {
+pub(crate) fn is_event_source(request: &Request) -> bool {
     let mut accepted = request.headers().get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
     request.uri().path() == "/v1/state/follow"
         && accepted.any(|kinds| kinds.to_ascii_lowercase().contains("text/event-stream"))
 }
 
 /// Turns an error that will pass into a stream that tells of it, and ends.
-pub(in crate::web) async fn keep_reconnecting(response: Response) -> Response {
+pub(crate) async fn keep_reconnecting(response: Response) -> Response {
     if response.status() != StatusCode::SERVICE_UNAVAILABLE {
         return response;
     }
@@ -101,7 +102,9 @@ fn start(call: &Call, cluster: &str, object: ObjectName, state: State) -> Result
         }
         (Some(id), None) => backlog(id, state, 0),
         (Some(id), Some(cursor)) => {
-            let after = Cursors::new(cluster, &call.namespace, id).revision_of(&cursor, newest)?;
+            let cursors = Cursors::new(cluster, &call.namespace, id);
+            let after =
+                cursors.revision_of(&cursor, newest, &call.checked(state.predecessors())?)?;
             match call.node().applied.changes_behind(after, 0) {
                 Ok(_) => Ok(Start::History { id, after, newest }),
                 Err(_) => backlog(id, state, after),
@@ -122,15 +125,16 @@ impl From<Refused> for Error {
     fn from(refused: Refused) -> Error {
         // The text may be a token that was pasted in the wrong place.
         let cause = holdfast_proto::secrets::redacted(&refused.to_string());
+        let gone = |cause, help: &str| {
+            let names = ("foreign-cluster", Reason::OtherCluster);
+            Error::new(StatusCode::GONE, names, cause, help).counted(Reason::OtherCluster)
+        };
         match refused {
             Refused::Malformed(_) | Refused::OtherObject(_) => {
                 Error::malformed(StatusCode::BAD_REQUEST, Reason::BadCursor, cause, START_AGAIN)
             }
-            Refused::OtherCluster { .. } => {
-                let names = ("foreign-cluster", Reason::OtherCluster);
-                Error::new(StatusCode::GONE, names, cause, START_AGAIN)
-                    .counted(Reason::OtherCluster)
-            }
+            Refused::OtherCluster { .. } => gone(cause, START_AGAIN),
+            Refused::Ahead { restored, .. } => gone(cause, RESUME).field("cursor", restored.into()),
         }
     }
 }
