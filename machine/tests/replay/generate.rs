@@ -110,9 +110,8 @@ impl Generator {
         match reply {
             Reply::Session(sessions::Reply::Opened { session, .. }) => {
                 let slot = self.random.below(self.clients.len() as u64);
-                let fresh =
+                *self.client(slot) =
                     Client { session: *session, next_seq: 1, first_incomplete: 1, sent: vec![] };
-                *self.client(slot) = fresh;
             }
             Reply::Masters(masters::Reply::Lease { lease, .. }) => self.learn_lease(*lease),
             Reply::Masters(masters::Reply::Renewed { renewal, .. }) => {

@@ -169,9 +169,8 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Stm(stm::Reply::Committed)) => "committed",
         Ok(Reply::Stm(stm::Reply::Conflict { total: 1, .. })) => "conflict",
         Ok(Reply::Stm(stm::Reply::Conflict { .. })) => "conflicts",
-        Ok(Reply::Commit(reply)) => {
-            reply.failed.first().map_or("values committed", |_| "expectation failed")
-        }
+        Ok(Reply::Commit(reply)) if reply.failed.is_empty() => "values committed",
+        Ok(Reply::Commit(_)) => "expectation failed",
         Ok(Reply::Objects(reply)) => of_objects(reply),
         Ok(Reply::Locks(reply)) => of_locks(reply, response.revision),
         Ok(Reply::Backups(_)) => "backup noted",
