@@ -107,7 +107,13 @@ impl Removal {
 
     fn object_request(&self, object_id: i64) -> proto::RemoveObjectRequest {
         let namespace = self.client.namespace().to_owned();
-        proto::RemoveObjectRequest { context: None, namespace, object_id, force: false }
+        proto::RemoveObjectRequest {
+            context: None,
+            namespace,
+            object_id,
+            force: false,
+            ..Default::default()
+        }
     }
 }
 

@@ -36,7 +36,7 @@ def is_within(value: object, least_ms: int, most_ms: int) -> bool:
 
 
 def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
-    """Replaces valid durations, so that no request waits and no lease or value expires during the run."""
+    """Replaces valid durations, so that no request waits and nothing expires during the run."""
     query = case.query if isinstance(case.query, dict) else {}
     if is_within(query.get("ttl"), 500, MILLIS["h"]):
         query["ttl"] = "1h"

@@ -97,6 +97,7 @@ impl ClusterStore {
             context: None,
             namespace: self.namespace(),
             objects: objects.collect(),
+            ..Default::default()
         };
         let began = Instant::now();
         let saved = session.write(request).await;

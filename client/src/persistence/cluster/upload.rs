@@ -107,6 +107,7 @@ impl Upload<'_> {
             namespace: self.namespace.clone(),
             upload_id: self.upload_id,
             objects: u64::try_from(self.records.len()).unwrap_or(u64::MAX),
+            ..Default::default()
         };
         self.session.write(request).await.map(drop)
     }

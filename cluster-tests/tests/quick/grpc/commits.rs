@@ -1,5 +1,5 @@
 //! `CommitState`, a conditional delete and a list with a prefix, through the generated client.
-// guarantee: state-commits, bounded-resources, checked-input
+// guarantee: state-commits, bounded-resources
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, connect};

@@ -1,5 +1,5 @@
 //! Lists of fences, through the generated clients.
-// guarantee: fenced-writes, fenced-locks, checked-input
+// guarantee: fenced-writes, fenced-locks
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{Cluster, connect};

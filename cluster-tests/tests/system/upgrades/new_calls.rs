@@ -1,6 +1,6 @@
 //! No node of the previous release takes a lifetime, a condition or a prefix and ignores it. Such writes are refused
 //! until all nodes are upgraded.
-// guarantee: old-data-opens, value-lifetimes, state-commits
+// guarantee: old-data-opens, value-lifetimes
 
 use std::time::Duration;
 
