@@ -127,6 +127,7 @@ mod tests {
             v1::cluster_server::SERVICE_NAME,
             v1::objects_server::SERVICE_NAME,
             v1::stm_server::SERVICE_NAME,
+            v1::strict_server::SERVICE_NAME,
             v1::moves_server::SERVICE_NAME,
             v1::removal_server::SERVICE_NAME,
             v1::watch_server::SERVICE_NAME,
