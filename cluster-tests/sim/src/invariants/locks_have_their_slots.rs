@@ -30,7 +30,7 @@ fn slots(history: &History) -> Vec<String> {
         }
         if let Some(renewals) = renewals.get(&lease) {
             let (client, token, from) = (call.client, *token, call.ended);
-            let until = relied_on(renewals, from).min(given_up(history, client, token, lease));
+            let until = relied_on(renewals, from).min(given_up(history, call, token, lease));
             held.entry((name, *slot)).or_default().push(Tenure { client, token, from, until });
         }
     }
@@ -42,14 +42,16 @@ fn slots(history: &History) -> Vec<String> {
     broken
 }
 
-/// Returns when `client` began to release the lock slot `token` or to close `lease`.
-fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
+/// Returns when the caller of `grant` began to release the lock slot `token`, or to close or replace `lease`.
+fn given_up(history: &History, grant: &Call, token: u64, lease: u64) -> Duration {
     let gives_up = |call: &&Call| match &call.command {
         Command::Locks(locks::Command::Release { token: given, .. }) => *given == token,
         Command::Masters(masters::Command::CloseLease { lease: closed, .. }) => *closed == lease,
+        // A master's new lease ends its old one.
+        Command::Masters(masters::Command::OpenLease { .. }) => call.began >= grant.ended,
         _ => false,
     };
-    let calls = history.calls.iter().filter(|call| call.client == client);
+    let calls = history.calls.iter().filter(|call| call.client == grant.client);
     calls.filter(gives_up).map(|call| call.began).min().unwrap_or(Duration::MAX)
 }
 
