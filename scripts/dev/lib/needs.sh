@@ -27,7 +27,7 @@ need_compilers() {
   command -v cargo >/dev/null || refuse "it needs Rust, and cargo is missing; see https://rustup.rs"
   # Debian's gcc only recommends the files of the C library.
   # shellcheck disable=SC2086 # CC may have several words
-  echo '#include <stdio.h>' | ${CC:-cc} -E - >/dev/null 2>&1 ||
+  ${CC:-cc} -E -include stdio.h - </dev/null >/dev/null 2>&1 ||
     refuse "it needs a C compiler with the C library's headers; on Debian: apt install gcc libc6-dev"
 }
 
