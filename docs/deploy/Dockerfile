@@ -1,4 +1,4 @@
-# From the root of the checkout: docker build -f docs/deploy/Dockerfile -t holdfast:0.13.0 .
+# From the root of the checkout: docker build -f docs/deploy/Dockerfile -t holdfast:0.14.0 .
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .

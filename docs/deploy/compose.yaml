@@ -2,7 +2,7 @@
 name: holdfast
 
 x-node: &node
-  image: holdfast:0.13.0
+  image: holdfast:0.14.0
   # Each node finds its own name in the list by its host name.
   command:
     - serve

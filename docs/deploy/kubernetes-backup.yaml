@@ -35,7 +35,7 @@ spec:
           containers:
             - name: holdfast
               # Put your registry in front.
-              image: holdfast:0.13.0
+              image: holdfast:0.14.0
               args: [backup, /backups, --keep=14, --verify, --timeout=60s, --credential=/etc/holdfast/backup.credential]
               resources:
                 requests: { cpu: 100m, memory: 2Gi }

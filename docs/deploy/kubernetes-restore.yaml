@@ -28,7 +28,7 @@ spec:
   containers:
     - name: holdfast
       # Put your registry in front.
-      image: holdfast:0.13.0
+      image: holdfast:0.14.0
       command: [sleep, infinity]
       resources:
         requests: { cpu: 100m, memory: 2Gi }

@@ -80,7 +80,7 @@ spec:
       containers:
         - name: holdfast
           # Put your registry in front.
-          image: holdfast:0.13.0
+          image: holdfast:0.14.0
           # Each node finds its own name in the list by its host name.
           args:
             - serve

@@ -38,7 +38,7 @@ from holdfast.errors import (
 )
 from holdfast.standby import StandbyStatus
 
-__version__ = "0.13.0"
+__version__ = "0.14.0"
 """The release, as ``holdfast version`` prints it."""
 
 __all__ = [

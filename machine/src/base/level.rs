@@ -19,6 +19,7 @@
 //! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
 //! | 6 | planned [`moves`](crate::moves) of change sources; [commits](crate::claimed) and keyed writes under a claim |
 //! | 7 | lists of [`fences`](crate::fences), and the memory of lost locks; lifetimes of values; [`commits`](crate::commits) of several values; the end of a lease after failed work |
+//! | 8 | fences of other namespaces; adds, kept lifetimes and deletes by prefix; the revision that created an object |
 //!
 //! # Invariants
 //!
@@ -64,10 +65,18 @@ pub const FENCE_LISTS: u32 = 7;
 pub const LIFETIMES: u32 = 7;
 /// The first level at which one commit can change several values.
 pub const COMMITS: u32 = 7;
+/// The first level at which a fence can name its namespace.
+pub const FENCE_NAMESPACES: u32 = 8;
+/// The first level at which a commit can add to a value, and a write can keep a value's lifetime.
+pub const ADDS: u32 = 8;
+/// The first level at which the values with a prefix can be deleted.
+pub const PREFIX_DELETES: u32 = 8;
+/// The first level at which an object records the revision that created it.
+pub const OBJECT_REVISIONS: u32 = 8;
 /// The *floor*: a node refuses peers that do not support this level, and takes no writes in a state below it.
 pub const PEER_MIN: u32 = 6;
 /// The highest level that this build can read and apply.
-pub const KNOWN: u32 = 7;
+pub const KNOWN: u32 = 8;
 
 /// A command that changes the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

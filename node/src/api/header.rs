@@ -73,6 +73,7 @@ impl Node {
             leader_id,
             leader_endpoint: self.peers.roster().client_endpoint(leader_id).unwrap_or_default(),
             level: level::KNOWN,
+            cluster_level: self.applied.level(),
         }
     }
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/common.proto\x12\x0bholdfast.v1\"\x90\x01\n\x0eResponseHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x11\n\tleader_id\x18\x05 \x01(\x04\x12\x17\n\x0fleader_endpoint\x18\x06 \x01(\t\x12\r\n\x05level\x18\x07 \x01(\r\"Y\n\x0cWriteContext\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\x0b\n\x03seq\x18\x02 \x01(\x04\x12\x18\n\x10\x66irst_incomplete\x18\x03 \x01(\x04\x12\x0e\n\x06resent\x18\x04 \x01(\x08\"\x1c\n\x0bReadOptions\x12\r\n\x05local\x18\x01 \x01(\x08\"=\n\x05\x46\x65nce\x12\x17\n\x0f\x63hangesource_id\x18\x01 \x01(\x03\x12\r\n\x05token\x18\x02 \x01(\x04\x12\x0c\n\x04lock\x18\x03 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/common.proto\x12\x0bholdfast.v1\"\xa7\x01\n\x0eResponseHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x11\n\tleader_id\x18\x05 \x01(\x04\x12\x17\n\x0fleader_endpoint\x18\x06 \x01(\t\x12\r\n\x05level\x18\x07 \x01(\r\x12\x15\n\rcluster_level\x18\x08 \x01(\r\"Y\n\x0cWriteContext\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\x0b\n\x03seq\x18\x02 \x01(\x04\x12\x18\n\x10\x66irst_incomplete\x18\x03 \x01(\x04\x12\x0e\n\x06resent\x18\x04 \x01(\x08\"\x1c\n\x0bReadOptions\x12\r\n\x05local\x18\x01 \x01(\x08\"=\n\x05\x46\x65nce\x12\x17\n\x0f\x63hangesource_id\x18\x01 \x01(\x03\x12\r\n\x05token\x18\x02 \x01(\x04\x12\x0c\n\x04lock\x18\x03 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,11 +32,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.common_pb2', _g
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RESPONSEHEADER']._serialized_start=42
-  _globals['_RESPONSEHEADER']._serialized_end=186
-  _globals['_WRITECONTEXT']._serialized_start=188
-  _globals['_WRITECONTEXT']._serialized_end=277
-  _globals['_READOPTIONS']._serialized_start=279
-  _globals['_READOPTIONS']._serialized_end=307
-  _globals['_FENCE']._serialized_start=309
-  _globals['_FENCE']._serialized_end=370
+  _globals['_RESPONSEHEADER']._serialized_end=209
+  _globals['_WRITECONTEXT']._serialized_start=211
+  _globals['_WRITECONTEXT']._serialized_end=300
+  _globals['_READOPTIONS']._serialized_start=302
+  _globals['_READOPTIONS']._serialized_end=330
+  _globals['_FENCE']._serialized_start=332
+  _globals['_FENCE']._serialized_end=393
 # @@protoc_insertion_point(module_scope)

@@ -5,7 +5,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class ResponseHeader(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "revision", "term", "leader_id", "leader_endpoint", "level")
+    __slots__ = ("cluster_id", "node_id", "revision", "term", "leader_id", "leader_endpoint", "level", "cluster_level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -13,6 +13,7 @@ class ResponseHeader(_message.Message):
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     LEADER_ENDPOINT_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: int
     revision: int
@@ -20,7 +21,8 @@ class ResponseHeader(_message.Message):
     leader_id: int
     leader_endpoint: str
     level: int
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[int] = ..., revision: _Optional[int] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., level: _Optional[int] = ...) -> None: ...
+    cluster_level: int
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[int] = ..., revision: _Optional[int] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., leader_endpoint: _Optional[str] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ...) -> None: ...
 
 class WriteContext(_message.Message):
     __slots__ = ("session_id", "seq", "first_incomplete", "resent")

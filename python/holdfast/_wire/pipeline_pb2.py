@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/pipeline.proto\x12\x0bholdfast.v1\"8\n\x0f\x45xchangeRequest\x12%\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.PipedCall\"L\n\tPipedCall\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x04\x12\x0f\n\x07message\x18\x04 \x01(\x0c\"=\n\x10\x45xchangeResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.PipedAnswer\"X\n\x0bPipedAnswer\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0f\n\x07message\x18\x03 \x01(\x0c\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x05 \x01(\x0c\x32W\n\x08Pipeline\x12K\n\x08\x45xchange\x12\x1c.holdfast.v1.ExchangeRequest\x1a\x1d.holdfast.v1.ExchangeResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/pipeline.proto\x12\x0bholdfast.v1\"8\n\x0f\x45xchangeRequest\x12%\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.PipedCall\"[\n\tPipedCall\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x04\x12\x0f\n\x07message\x18\x04 \x01(\x0c\x12\r\n\x05level\x18\x05 \x01(\r\"=\n\x10\x45xchangeResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.PipedAnswer\"X\n\x0bPipedAnswer\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0f\n\x07message\x18\x03 \x01(\x0c\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x05 \x01(\x0c\x32W\n\x08Pipeline\x12K\n\x08\x45xchange\x12\x1c.holdfast.v1.ExchangeRequest\x1a\x1d.holdfast.v1.ExchangeResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,11 +34,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXCHANGEREQUEST']._serialized_start=43
   _globals['_EXCHANGEREQUEST']._serialized_end=99
   _globals['_PIPEDCALL']._serialized_start=101
-  _globals['_PIPEDCALL']._serialized_end=177
-  _globals['_EXCHANGERESPONSE']._serialized_start=179
-  _globals['_EXCHANGERESPONSE']._serialized_end=240
-  _globals['_PIPEDANSWER']._serialized_start=242
-  _globals['_PIPEDANSWER']._serialized_end=330
-  _globals['_PIPELINE']._serialized_start=332
-  _globals['_PIPELINE']._serialized_end=419
+  _globals['_PIPEDCALL']._serialized_end=192
+  _globals['_EXCHANGERESPONSE']._serialized_start=194
+  _globals['_EXCHANGERESPONSE']._serialized_end=255
+  _globals['_PIPEDANSWER']._serialized_start=257
+  _globals['_PIPEDANSWER']._serialized_end=345
+  _globals['_PIPELINE']._serialized_start=347
+  _globals['_PIPELINE']._serialized_end=434
 # @@protoc_insertion_point(module_scope)

@@ -12,16 +12,18 @@ class ExchangeRequest(_message.Message):
     def __init__(self, calls: _Optional[_Iterable[_Union[PipedCall, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class PipedCall(_message.Message):
-    __slots__ = ("id", "method", "timeout_ms", "message")
+    __slots__ = ("id", "method", "timeout_ms", "message", "level")
     ID_FIELD_NUMBER: _ClassVar[int]
     METHOD_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     id: int
     method: str
     timeout_ms: int
     message: bytes
-    def __init__(self, id: _Optional[int] = ..., method: _Optional[str] = ..., timeout_ms: _Optional[int] = ..., message: _Optional[bytes] = ...) -> None: ...
+    level: int
+    def __init__(self, id: _Optional[int] = ..., method: _Optional[str] = ..., timeout_ms: _Optional[int] = ..., message: _Optional[bytes] = ..., level: _Optional[int] = ...) -> None: ...
 
 class ExchangeResponse(_message.Message):
     __slots__ = ("answers",)

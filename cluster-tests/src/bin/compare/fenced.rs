@@ -79,7 +79,7 @@ impl Writer {
             ..Default::default()
         };
         let (method, message) = (method.to_owned(), request.encode_to_vec());
-        let call = v1::PipedCall { id: seq, method, timeout_ms: 0, message };
+        let call = v1::PipedCall { id: seq, method, timeout_ms: 0, message, level: 0 };
         self.calls.send(v1::ExchangeRequest { calls: vec![call] })?;
         let answered = self.answers.message().await?.and_then(|mut it| it.answers.pop());
         answered.context("the pipeline has ended")

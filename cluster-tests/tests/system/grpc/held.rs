@@ -168,7 +168,7 @@ async fn at_the_limit_of_calls_of_one_stream_and_one_beyond() -> anyhow::Result<
 fn piped(id: u64, method: &str, request: &impl prost::Message) -> v1::PipedCall {
     let method = format!("/holdfast.v1.{method}");
     let timeout_ms = u64::try_from(HANG.as_millis()).unwrap_or(u64::MAX);
-    v1::PipedCall { id, method, timeout_ms, message: request.encode_to_vec() }
+    v1::PipedCall { id, method, timeout_ms, message: request.encode_to_vec(), level: 0 }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -118,7 +118,7 @@ impl Exchange {
 }
 
 async fn answer(call: Call, piped: v1::PipedCall) -> v1::PipedAnswer {
-    let v1::PipedCall { id, method, timeout_ms, message } = piped;
+    let v1::PipedCall { id, method, timeout_ms, message, .. } = piped;
     let call = if timeout_ms > 0 { call.with_timeout(timeout_ms) } else { call };
     match carry_out(call, &method, message.into()).await {
         Ok(message) => v1::PipedAnswer { id, message, ..Default::default() },
