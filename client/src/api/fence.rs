@@ -87,13 +87,13 @@ impl From<Fence> for AnyFence {
 
 impl From<LockFence> for AnyFence {
     fn from(LockFence { lock, token }: LockFence) -> AnyFence {
-        AnyFence(proto::Fence { changesource_id: 0, token, lock })
+        AnyFence(proto::Fence { token, lock, ..Default::default() })
     }
 }
 
 impl From<Fence> for proto::Fence {
     fn from(Fence { change_source, token }: Fence) -> proto::Fence {
-        proto::Fence { changesource_id: change_source, token, lock: String::new() }
+        proto::Fence { changesource_id: change_source, token, ..Default::default() }
     }
 }
 

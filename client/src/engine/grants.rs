@@ -157,7 +157,7 @@ impl Grant {
             Kind::Claim { source } => (source, String::new()),
             Kind::Lock { .. } => (0, self.name.clone()),
         };
-        proto::Fence { changesource_id, token: self.fence, lock }
+        proto::Fence { changesource_id, token: self.fence, lock, ..Default::default() }
     }
 }
 

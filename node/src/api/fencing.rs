@@ -27,7 +27,7 @@ pub(crate) fn command(
 }
 
 pub(crate) fn from_wire(node: &Node, fence: v1::Fence) -> Result<Fence, Status> {
-    let v1::Fence { changesource_id: changesource, token, lock: name } = fence;
+    let v1::Fence { changesource_id: changesource, token, lock: name, .. } = fence;
     match (changesource, name.is_empty()) {
         (_, true) => Ok(Fence::Claim(changesources::Fence { changesource, token })),
         (0, false) => Ok(Fence::Lock { name, token }),

@@ -43,11 +43,15 @@ class ReadOptions(_message.Message):
     def __init__(self, local: bool = ...) -> None: ...
 
 class Fence(_message.Message):
-    __slots__ = ("changesource_id", "token", "lock")
+    __slots__ = ("changesource_id", "token", "lock", "namespace", "cluster_id")
     CHANGESOURCE_ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     changesource_id: int
     token: int
     lock: str
-    def __init__(self, changesource_id: _Optional[int] = ..., token: _Optional[int] = ..., lock: _Optional[str] = ...) -> None: ...
+    namespace: str
+    cluster_id: str
+    def __init__(self, changesource_id: _Optional[int] = ..., token: _Optional[int] = ..., lock: _Optional[str] = ..., namespace: _Optional[str] = ..., cluster_id: _Optional[str] = ...) -> None: ...

@@ -47,7 +47,7 @@ impl Writer {
             session_id: session.into_inner().session_id,
             seq: 0,
             object_id,
-            fence: v1::Fence { changesource_id: 0, token: held.grant().token, lock },
+            fence: v1::Fence { token: held.grant().token, lock, ..Default::default() },
             _held: held,
         };
         if writer.send("fenced", Vec::new()).await?.code == Code::Unimplemented as u32 {

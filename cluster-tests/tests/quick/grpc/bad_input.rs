@@ -245,7 +245,7 @@ async fn a_fence_that_has_moved_on_is_refused(raw: &mut Raw) -> anyhow::Result<(
     let source = raw.source("fenced").await?;
     let (first, second) = (raw.lease("first", 600_000).await?, raw.lease("second", 600_000).await?);
     let old = raw.claim(source, first).await?;
-    let fence = |token| Some(v1::Fence { changesource_id: source, token, lock: String::new() });
+    let fence = |token| Some(v1::Fence { changesource_id: source, token, ..Default::default() });
     raw.set_fenced(object, "key", b"first", fence(old)).await?;
     ensure!(raw.release(source, old).await?, "the claim was ours");
     let free = raw.revision().await?;

@@ -98,7 +98,7 @@ async fn a_delete_can_have_a_condition(raw: &mut Raw, channel: Channel) -> anyho
         if_revision: Some(revision),
         ..Default::default()
     };
-    let fence = Some(v1::Fence { lock: "l".to_owned(), token: 1, changesource_id: 0 });
+    let fence = Some(v1::Fence { lock: "l".to_owned(), token: 1, ..Default::default() });
     let stale =
         strict.delete_state(v1::DeleteStateRequest { fence, ..request(object_id, present) });
     refused(stale.await, Code::FailedPrecondition, "LOCK_LOST", &[])?;

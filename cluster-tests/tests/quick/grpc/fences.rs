@@ -77,7 +77,7 @@ impl Writer {
             v1::AcquireRequest { context, name: lock.clone(), lease_id, ..Default::default() };
         match self.raw.locks.acquire(acquire).await?.into_inner().outcome {
             Some(v1::acquire_response::Outcome::Granted(grant)) => {
-                Ok((lease_id, v1::Fence { changesource_id: 0, token: grant.token, lock }))
+                Ok((lease_id, v1::Fence { token: grant.token, lock, ..Default::default() }))
             }
             other => bail!("{name} was not granted: {other:?}"),
         }
