@@ -7,7 +7,8 @@ The modules, from the caller to the wire:
 - ``pending``, ``session``: numbered writes.
 - ``fences``: what a write carries. ``grants`` and ``scope`` have the claims and locks around it.
 - ``attempts``: tries one call on any node until its deadline. ``hedge`` times parallel attempts.
-  ``plans`` encodes and sends one, to the method that ``strict`` chooses.
+  ``plans`` encodes and sends one.
+- ``level``: keeps a request from a cluster that would ignore a part of it.
 - ``answer``, ``details``: interpret a node's status.
 - ``pool``, ``endpoint``: choose the node and track its cluster. ``cluster_id`` checks that all
   endpoints belong to one cluster. ``told`` records the ids that it has returned.

@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from holdfast._engine import answer, clock, discovery, hedge, jitter, rpc, strict, task
+from holdfast._engine import answer, clock, discovery, hedge, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate, Reach
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
@@ -165,6 +165,7 @@ def _plain_response(
     if hedge.is_small(plan.size):
         pool.latencies.note(plan.kind, clock.monotonic() - began, header.term)
     pool.observe(endpoint, header, has_answered=True)
+    pool.levels.note(header)
     endpoint.mark_good()
     return response
 
@@ -176,8 +177,6 @@ class _Flight(Generic[R]):
     """The connection, and then the result of ``Plan.send``."""
     link: Link | None = None
     """The connection that it was handed to; None if it was not sent."""
-    fallback: Plan[R] | None = None
-    """What it sends instead, once the node has refused the call as too new."""
     was_resent = False
     response: R | None = None
     answer: Answer | None = None
@@ -346,8 +345,7 @@ class _Attempts(Generic[R]):
         if seconds == 0.0:
             self._fail(flight, ConnectError("connected too late to send"))
             return
-        plan = flight.fallback or self._plan
-        sending = _send(self._pool, plan, link, seconds, is_resent=self._progress.sent > 0)
+        sending = _send(self._pool, self._plan, link, seconds, is_resent=self._progress.sent > 0)
         self._note_handed(flight, link, sending, link.connection.outgoing)
 
     def _note_handed(
@@ -388,28 +386,13 @@ class _Attempts(Generic[R]):
             flight.answer = Answer(Fate.NOT_SENT, str(error), denial=error.denial)
         elif isinstance(error, rpc.Status) and flight.link is not None:
             flight.link.note_failure(error)
-            said = answer.read(error)
-            if said.fate == Fate.REFUSED and said.reason in strict.TOO_OLD and not flight.fallback:
-                if self._fall_back(flight, flight.link):
-                    return
-                said = strict.explained(said, self._plan.path)
-            flight.answer, flight.bug = said, error.bug
+            flight.answer, flight.bug = answer.read(error), error.bug
         elif isinstance(error, DecodeError):
             log.error("a copy of %s failed", self._plan.name, exc_info=error)
             flight.answer = Answer(Fate.UNKNOWN, repr(error))
         else:
             flight.bug = error
         self._landed.put(flight)
-
-    def _fall_back(self, flight: _Flight[R], link: Link) -> bool:
-        """Sends the plan's fallback as the same attempt. Returns whether there is one."""
-        flight.fallback = self._plan.fallback()
-        if flight.fallback is not None:
-            # The refused request has changed nothing, and counts as never sent.
-            flight.link = None
-            self._progress.sent -= 1
-            self._send(flight, link)
-        return flight.fallback is not None
 
 
 class _Progress(Generic[R]):
@@ -488,6 +471,7 @@ class _Progress(Generic[R]):
             # The node should have refused the call. Its answer must not pass for that of ours.
             message = f"belongs to cluster {header.cluster_id}, which the call was not for"
             return Answer(Fate.UNKNOWN, message, answer.FOREIGN)
+        self._pool.levels.note(header)
         flight.endpoint.mark_good()
         return None
 

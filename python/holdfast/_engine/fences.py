@@ -14,13 +14,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Generic, Union, cast
 
 from holdfast._call import Req
-from holdfast._engine import grants, strict
 from holdfast._wire.state_pb2 import CommitStateRequest
 from holdfast._wire.stm_pb2 import CommitRequest
 from holdfast.errors import Reason, SourceRemoved, StaleFence
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Sequence
 
     from holdfast._engine.grants import Grant
     from holdfast._engine.pool import Pool
@@ -51,31 +50,19 @@ class Fenced(Generic[Req]):
 
     def refused(self, refusal: Refused) -> tuple[Fence, Grant | None] | None:
         """The fence that a refusal is about, if any, with its grant unless it is explicit."""
-        if not isinstance(refusal, StaleFence) and refusal.reason != Reason.UNKNOWN_CHANGE_SOURCE:
+        fences, fields = _listed(self.request), refusal.fields
+        if isinstance(refusal, StaleFence) and "nth" in fields:
+            fences = [fences[int(fields["nth"])]]
+        elif refusal.reason == Reason.UNKNOWN_CHANGE_SOURCE:
+            # This refusal has no position, only the id.
+            fences = [
+                one for one in fences if str(one.changesource_id) == fields["changesource_id"]
+            ]
+        else:
             return None
-        # The field `nth` may count in the fallback's request, so go by the names.
-        fence = next((one for one in _listed(self.request) if _is_named(one, refusal.fields)), None)
-        if fence is None:
+        if not fences:
             return None
-        return fence, next((one for one in self._grants if one.fence == fence), None)
-
-    # This goes, with `Plan.fallback`, once every supported cluster has feature level 7.
-    def below_level_7(self) -> Req | None:
-        """The request with the one fence that release 0.12.0 sends, or with none if it does so.
-
-        None if the request inherits nothing, or asks for more than such a cluster can do.
-        """
-        given = self._given
-        explicit, room = _listed(given), int(hasattr(given, "fence"))
-        is_new = isinstance(given, CommitStateRequest) or strict.has_other_fields(given)
-        if is_new or not self._grants or len(explicit) > room:
-            return None
-        of_commands = (one for one in self._grants if isinstance(one, grants.Inherited))
-        innermost = [one.fence for one in of_commands if not one.is_detached][-1:]
-        older = _copy(given)
-        if room and innermost and not explicit:
-            cast("Any", older).fence.CopyFrom(innermost[0])
-        return older
+        return fences[0], next((one for one in self._grants if one.fence == fences[0]), None)
 
 
 def joined(*parts: Explicit) -> Explicit:
@@ -128,19 +115,10 @@ def _each(explicit: Explicit) -> tuple[AnyFence, ...]:
 
 
 def _listed(request: Any) -> list[Fence]:
-    """The fences in both fields of a request."""
+    """The fences in both fields of a request, in the order in which a node counts them."""
     names = request.DESCRIPTOR.fields_by_name
     fences = list(request.fences) if "fences" in names else []
     return [*fences, request.fence] if "fence" in names and request.HasField("fence") else fences
-
-
-def _is_named(fence: Fence, fields: Mapping[str, str]) -> bool:
-    """Whether a refusal's fields name this fence. That of an unknown change source has no token."""
-    if fields.get("token") not in (None, str(fence.token)):
-        return False
-    if fence.lock:
-        return fields.get("lock") == fence.lock
-    return fields.get("changesource_id") == str(fence.changesource_id)
 
 
 def _is_write(request: Any) -> bool:

@@ -115,7 +115,8 @@ class Pending(Generic[Req, Res]):
             self._may_have_left = True
             runtime, session = self._runtime, self._seq.session
             until = deadline.at_most(session.call_seconds_max)
-            plan = Write(self._call, self._fenced, self._seq, is_resent=run == Run.FURTHER)
+            request, levels = self._fenced.request, runtime.pool.levels
+            plan = Write(self._call, request, self._seq, levels, is_resent=run == Run.FURTHER)
             try:
                 response = runtime.learn(await attempts.run(runtime.pool, plan, until, run))
             except HoldfastError as error:

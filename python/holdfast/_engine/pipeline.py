@@ -47,12 +47,13 @@ class Pipeline:
         self._exchange: _Exchange | None = None
 
     def call(
-        self, path: str, seconds: float, request: bytes, cluster: str = ""
+        self, path: str, seconds: float, request: bytes, cluster: str = "", level: int = 0
     ) -> Future[bytes] | None:
         """Makes a call on the stream. Returns None if it must be sent separately.
 
-        ``cluster`` is the only cluster that may serve it; empty means any. Cancelling the future
-        does not notify the node, which still carries out the call.
+        ``cluster`` is the only cluster that may serve it; empty means any. ``level`` is the feature
+        level that it needs. Cancelling the future does not notify the node, which still carries out
+        the call.
 
         Raises:
             Status: it was not carried out, as far as the node or the connection can tell.
@@ -69,7 +70,7 @@ class Pipeline:
                 if not exchange.open(self._link):
                     return None
                 self._exchange = exchange
-            return exchange.put(path, seconds, request)
+            return exchange.put(path, seconds, request, level)
 
     def finish(self) -> None:
         """Ends the stream when the calls on it are answered."""
@@ -123,7 +124,7 @@ class _Exchange:
         self.has_ended = self._stream is None
         return not self.has_ended
 
-    def put(self, path: str, seconds: float, request: bytes) -> Future[bytes] | None:
+    def put(self, path: str, seconds: float, request: bytes, level: int) -> Future[bytes] | None:
         """Adds a call; None if there are too many."""
         if len(self.owed) >= _CALLS_MAX:
             return None
@@ -135,7 +136,7 @@ class _Exchange:
             self._queue.append(ExchangeRequest())
         call = self._queue[-1].calls.add()
         call.id, call.method, call.message = number, path, request
-        call.timeout_ms = int(seconds * 1000) or 1
+        call.timeout_ms, call.level = int(seconds * 1000) or 1, level
         if is_alone:
             self.flush()
         elif is_first:

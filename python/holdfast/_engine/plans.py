@@ -6,8 +6,7 @@ import abc
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from holdfast._call import Res
-from holdfast._engine import rpc, strict
-from holdfast._engine.fences import Fenced
+from holdfast._engine import level, rpc
 from holdfast._engine.hedge import Kind
 
 if TYPE_CHECKING:
@@ -17,6 +16,7 @@ if TYPE_CHECKING:
 
     from holdfast._call import Call, Req, StreamCall
     from holdfast._engine.endpoint import Link
+    from holdfast._engine.level import Levels
     from holdfast._engine.session import Seq
     from holdfast._wire.common_pb2 import ResponseHeader
 
@@ -28,8 +28,6 @@ class Plan(abc.ABC, Generic[R]):
 
     kind = Kind.READ
     call: Call[Any, Any] | StreamCall[Any, Any]
-    path = ""
-    """The method of a call with one response, which may be a twin; see ``strict``."""
     cluster: str | None
     """The only cluster that may serve the call. None: the client's current one. Empty: any."""
     size: int | None = None
@@ -39,10 +37,6 @@ class Plan(abc.ABC, Generic[R]):
     def name(self) -> str:
         """For messages: ``State.GetState``."""
         return f"{self.call.service}.{self.call.name}"
-
-    def fallback(self) -> Plan[R] | None:
-        """How an attempt goes on if the cluster is too old for it; None if it is refused."""
-        return None
 
     @abc.abstractmethod
     def send(self, link: Link, cluster: str, seconds: float, *, is_resent: bool) -> Future[Any]:
@@ -62,20 +56,26 @@ class Unary(Plan[Res]):
 
     call: Call[Any, Res]
 
-    def __init__(self, call: Call[Req, Res], request: Req, cluster: str | None) -> None:
+    def __init__(
+        self, call: Call[Req, Res], request: Req, cluster: str | None, levels: Levels
+    ) -> None:
         self.call = call
-        self.path = strict.path_of(call, request)
         self.cluster = cluster
+        self.level = level.needed(request)
+        self._levels = levels
+        self._request: Message = request
         self._encoded = request.SerializeToString()
         self.size = len(self._encoded)
 
     def send(self, link: Link, cluster: str, seconds: float, *, is_resent: bool) -> Future[bytes]:
-        path, request = self.path, self._again() if is_resent else self._encoded
+        path = self._levels.path(self.call, self._request, cluster)
+        request = self._again() if is_resent else self._encoded
         if not self.call.by_itself:
-            answered = link.pipeline.call(path, seconds, request, cluster)
+            answered = link.pipeline.call(path, seconds, request, cluster, self.level)
             if answered is not None:
                 return answered
-        return rpc.unary(link.connection, link.headers.block(path, seconds, cluster), request)
+        headers = link.headers.block(path, seconds, cluster, self.level)
+        return rpc.unary(link.connection, headers, request)
 
     def read(self, result: bytes) -> Res:
         return self.call.response.FromString(result)
@@ -94,21 +94,11 @@ class Write(Unary[Res]):
     kind = Kind.WRITE
 
     def __init__(
-        self, call: Call[Req, Res], fenced: Fenced[Req], seq: Seq, *, is_resent: bool
+        self, call: Call[Req, Res], request: Req, seq: Seq, levels: Levels, *, is_resent: bool
     ) -> None:
-        request = fenced.request
         seq.stamp(request, is_resent=is_resent)
-        super().__init__(call, request, seq.session.cluster)
-        self._request: Message = request
-        self._fenced: Fenced[Any] = fenced
+        super().__init__(call, request, seq.session.cluster, levels)
         self._seq = seq
-
-    def fallback(self) -> Write[Res] | None:
-        # It keeps the number, because another attempt may be lost or in flight.
-        older = self._fenced.below_level_7()
-        if older is None:
-            return None
-        return Write(self.call, Fenced(older), self._seq, is_resent=False)
 
     def _again(self) -> bytes:
         self._seq.stamp(self._request, is_resent=True)

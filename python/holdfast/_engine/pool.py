@@ -25,6 +25,7 @@ from holdfast._engine.credential import Credential, unusable
 from holdfast._engine.discovery import Discovery
 from holdfast._engine.endpoint import Endpoint
 from holdfast._engine.hedge import Latencies
+from holdfast._engine.level import Levels
 from holdfast._engine.told import Told, ids_of
 from holdfast.errors import other_cluster
 
@@ -77,6 +78,7 @@ class Pool:
         self.token_changes = 0
         """How often the token in the credential file has changed."""
         self.latencies = Latencies()
+        self.levels = Levels()
         self._path = credential
         self._credential: Credential | None = None
         self._follows_file = not addresses

@@ -40,6 +40,8 @@ _BLOCK_BYTES = 4 << 20
 """Half of what the copies of the longest value take together, in bytes."""
 _CLUSTER = "holdfast-cluster"
 """The metadata key that names a call's cluster. Any other cluster refuses the call."""
+_LEVEL = "holdfast-level"
+"""The metadata key that names the feature level that a call needs."""
 _CLOSED = "the connection has just been closed"
 _PREFIX = struct.Struct(">BI")
 _TIMEOUT_MS_MAX = 99_999_999
@@ -87,13 +89,16 @@ class Headers:
         ]
         self._blocks: dict[tuple[str, str], list[HeaderTuple]] = {}
 
-    def block(self, path: str, seconds: float | None, cluster: str = "") -> list[HeaderTuple]:
+    def block(
+        self, path: str, seconds: float | None, cluster: str = "", level: int = 0
+    ) -> list[HeaderTuple]:
         """Returns the headers of a call.
 
         Args:
             path: the call's path.
             seconds: the time-out; None for no limit.
             cluster: the only cluster that may serve it; empty for any.
+            level: the feature level that it needs; 0 for any.
         """
         block = self._blocks.get((path, cluster))
         if block is None:
@@ -101,6 +106,8 @@ class Headers:
             if cluster:
                 block.append(_field(_CLUSTER, cluster))
             self._blocks[path, cluster] = block
+        if level:
+            block = [*block, _field(_LEVEL, str(level))]
         if seconds is None:
             return block
         timeout_ms = min(max(int(seconds * 1000), 1), _TIMEOUT_MS_MAX)

@@ -9,7 +9,7 @@ import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Res
-from holdfast._engine import attempts, clock, fences, loop, rpc, stray, task
+from holdfast._engine import attempts, clock, fences, level, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Run
 from holdfast._engine.ending import Ends
@@ -22,7 +22,7 @@ from holdfast._engine.session import Sessions, before_sending
 from holdfast._engine.stray import STRAY_OR_BLANK
 from holdfast._engine.stream import Exchange, Stream
 from holdfast._wire import calls
-from holdfast._wire.cluster_pb2 import ListNamespacesRequest
+from holdfast._wire.cluster_pb2 import ListMembersRequest, ListNamespacesRequest
 from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import (
     Attempt,
@@ -119,14 +119,16 @@ class Runtime:
         """Makes a call that is safe to repeat."""
         if stray.is_stray(namespace := _namespace_of(call.path, request), STRAY_OR_BLANK):
             await self.check_namespace(namespace, deadline, reach_by)
-        plan = Unary(call, request, self.pool.cluster_of(request, cluster))
+        plan = Unary(call, request, self.pool.cluster_of(request, cluster), self.pool.levels)
+        if plan.level:
+            plan.cluster = await self._require(plan.level, deadline, plan.cluster, reach_by)
         return self.learn(await self._run(plan, deadline, reach_by))
 
     async def ask(
         self, address: str, call: Call[Req, Res], request: Req, deadline: Deadline
     ) -> Res:
         """Asks one node, once, whichever cluster it belongs to."""
-        plan = Unary(call, request, "")
+        plan = Unary(call, request, "", self.pool.levels)
         return await attempts.run_at(self.pool, plan, self.pool.at(address), deadline)
 
     async def write(
@@ -157,6 +159,8 @@ class Runtime:
         """Numbers a write without sending it. May open a session."""
         try:
             await self.check_namespace(_namespace_of(call.path, request), deadline)
+            if needed := level.needed(request):
+                cluster = await self._require(needed, deadline, cluster)
         except Unavailable as error:
             raise before_sending(error) from None
         seq = await self.number(call, deadline, cluster)
@@ -183,6 +187,38 @@ class Runtime:
             until = deadline.at_most(session.call_seconds_max)
             seq = await session.allot(until, is_renewal=call.path in _RENEWALS)
         return seq
+
+    async def has_level(self, wanted: int, deadline: Deadline) -> bool:
+        """Whether the client's cluster has a feature level, for a choice between two requests.
+
+        It asks only if the cluster has not answered for a few seconds, so a *no* may be that old.
+
+        Raises:
+            Unavailable: it had to ask, and got no answer.
+        """
+        levels = self.pool.levels
+        if levels.of(self.pool.cluster) < wanted and not levels.is_fresh:
+            await self.read(calls.LIST_MEMBERS, ListMembersRequest(), deadline)
+        return levels.of(self.pool.cluster) >= wanted
+
+    async def _require(
+        self, needed: int, deadline: Deadline, cluster: str | None, reach_by: Deadline | None = None
+    ) -> str:
+        """Returns ``cluster``, or else the client's, once it has told that it has this level.
+
+        Raises:
+            Refused: as ``UPGRADE_PENDING``.
+        """
+        meant = cluster or self.pool.cluster
+        if self.pool.levels.of(meant) >= needed:
+            return meant
+        # The read is linearizable, because a node may lag.
+        listed = await self.read(
+            calls.LIST_MEMBERS, ListMembersRequest(), deadline, cluster, reach_by
+        )
+        if listed.header.cluster_level < needed:
+            raise level.upgrade_pending(listed.header)
+        return listed.header.cluster_id
 
     def note_stale(self, source: int, token: int) -> None:
         """Tells the handles of a claim that its fence was refused."""

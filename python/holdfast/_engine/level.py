@@ -1,0 +1,91 @@
+"""The feature level that a request needs, and the levels that clusters have told.
+
+A node of level 7 ignores the fields that it does not know, and also the level that a request names.
+
+Invariants:
+- A request that needs a level goes only to a cluster that has told this level.
+- A level is known for each cluster id, because a restore can lower it. Under one id it never falls.
+"""
+
+from __future__ import annotations
+
+import math
+from operator import attrgetter, methodcaller
+from typing import TYPE_CHECKING, Any, Callable
+
+from holdfast._engine import boottime
+from holdfast._wire import calls
+from holdfast.errors import Header, Reason, Refused
+
+if TYPE_CHECKING:
+    from holdfast._call import Call
+    from holdfast._wire.common_pb2 import ResponseHeader
+
+KNOWN = 8
+"""The highest level that the client uses."""
+FENCE_NAMESPACES = 8
+"""A fence can name its namespace."""
+_PLAIN_METHODS = 8
+"""The plain methods take all fields. Below it, they refuse those that have a twin in ``Strict``."""
+
+_FRESH_SECONDS = 5.0
+"""How long an answer shows that a cluster is still below a level. A busy client never asks."""
+
+_STRICT_FIELDS: dict[type, Callable[[Any], object]] = {
+    calls.SET_STATE.request: attrgetter("expire_ms"),
+    calls.CREATE_STATE.request: attrgetter("expire_ms"),
+    calls.EDIT_STATE.request: attrgetter("expire_ms"),
+    calls.DELETE_STATE.request: methodcaller("HasField", "if_revision"),
+    calls.LIST_STATE.request: attrgetter("prefix"),
+    calls.IMPORT.request: lambda it: any(row.state.HasField("remaining_ms") for row in it.rows),
+    calls.COMMIT.request: attrgetter("fences"),
+    calls.SAVE_OBJECTS.request: attrgetter("fences"),
+    calls.COMMIT_UPLOAD.request: attrgetter("fences"),
+    calls.REMOVE_OBJECTS.request: attrgetter("fences"),
+    calls.REMOVE_OBJECT.request: attrgetter("fences"),
+}
+"""The requests with a twin, and whether one needs it. Any of them does if it has ``fences``."""
+
+
+def needed(request: Any) -> int:
+    """The level that a request needs; 0 if every supported cluster can serve it."""
+    fences = [*getattr(request, "fences", ()), getattr(request, "fence", None)]
+    return FENCE_NAMESPACES if any(getattr(fence, "namespace", "") for fence in fences) else 0
+
+
+def upgrade_pending(header: ResponseHeader) -> Refused:
+    """The refusal that a node gives if its cluster's level is too low."""
+    cause = "some node runs an older release, which does not know this call"
+    message = f"{cause}; upgrade all nodes first"
+    return Refused(Reason.UPGRADE_PENDING, message, None, Header.of(header))
+
+
+class Levels:
+    """The levels that clusters have told a client. Loop thread only."""
+
+    def __init__(self) -> None:
+        self._told: dict[str, int] = {}
+        self._heard_at = -math.inf
+
+    def note(self, header: ResponseHeader) -> None:
+        """Records the level in a response of the client's cluster."""
+        if self._told.get(header.cluster_id, 0) < KNOWN:
+            self._told[header.cluster_id] = max(self.of(header.cluster_id), header.cluster_level)
+            self._heard_at = boottime.now()
+
+    def of(self, cluster: str) -> int:
+        """The highest level that a cluster has told; 0 if it has told none."""
+        return self._told.get(cluster, 0)
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether a cluster below :data:`KNOWN` has answered in the last few seconds."""
+        return boottime.now() - self._heard_at < _FRESH_SECONDS
+
+    def path(self, call: Call[Any, Any], request: Any, cluster: str) -> str:
+        """The method that a request goes to in this cluster."""
+        if self._told.get(cluster, 0) < _PLAIN_METHODS:
+            is_strict = _STRICT_FIELDS.get(call.request)
+            if is_strict and (is_strict(request) or getattr(request, "fences", None)):
+                return f"/holdfast.v1.Strict/{call.name}"
+        return call.path
