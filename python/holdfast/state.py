@@ -10,12 +10,10 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import repeat
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from holdfast import _values, exclusive, transfer
 from holdfast._engine import arguments, fences, jitter, paging, task
-from holdfast._lazy import Lazy
 from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.commit import Committed, FailedExpectation, Step, steps_to_wire
 from holdfast.errors import BadRequest, Header, NotApplied, NotFound, Reason
@@ -39,9 +37,6 @@ ROUNDS_AT_ONCE = 3
 comparison and retries at once."""
 _UPDATE_PAUSE_FIRST = 0.0005
 """Pause after a lost comparison in an update, in seconds; doubled up to 64 times this."""
-_LAZY_ROWS_MIN = 64
-"""Fewest rows of a page that are decoded as they are read. Fewer may have large values, which each
-read would copy."""
 
 T = TypeVar("T")
 
@@ -597,8 +592,7 @@ class State:
     async def list_state(self, object_id: int, *, prefix: str = "") -> list[StateItem]:
         """Lists all key/value pairs of an object by name, in pages as in ``list_objects``.
 
-        With a ``prefix``, it lists only the keys that begin with it. An item may keep its whole
-        page in memory; ``copy.copy(item)`` does not.
+        With a ``prefix``, it lists only the keys that begin with it.
 
         Raises:
             NotFound: the object does not exist.
@@ -609,7 +603,7 @@ class State:
             lambda page: page.items,
             lambda last: self._read_state(object_id, prefix, last.name),
         ):
-            items += _listed(page.items)
+            items += map(_item, page.items)
         return items
 
     async def list_state_page(
@@ -624,7 +618,7 @@ class State:
             NotFound: the object does not exist.
         """
         got = await self._read_state(object_id, prefix, after, limit)
-        return Page(_listed(got.items), got.more, got.header.revision)
+        return Page([_item(row) for row in got.items], got.more, got.header.revision)
 
     async def export(self) -> Export:
         """Exports all rows of the namespace with their ids, at one revision."""
@@ -708,31 +702,3 @@ def _objects(rows: Sequence[state_pb2.ObjectItem]) -> list[Object]:
 def _item(row: state_pb2.StateItem) -> StateItem:
     item = StateItem(row.name, row.value, row.mod_revision)
     return _values.with_remaining(item, row) if row.remaining_ms else item
-
-
-def _listed(rows: Sequence[state_pb2.StateItem]) -> list[StateItem]:
-    if len(rows) < _LAZY_ROWS_MIN:
-        return [_item(row) for row in rows]
-    items: list[StateItem] = list(map(object.__new__, repeat(_LazyItem, len(rows))))
-    # No Python code runs for a row.
-    list(map(vars(_LazyItem)["_rows"].__set__, items, repeat(rows)))
-    list(map(vars(_LazyItem)["_nth"].__set__, items, range(len(rows))))
-    return items
-
-
-class _LazyItem(Lazy, StateItem):
-    # Not the row itself, which would be a second object for the garbage collector to visit.
-    __slots__ = ("_nth", "_rows")
-
-    _nth: int
-    _rows: Sequence[state_pb2.StateItem]
-    name: Any = property(lambda self: self._rows[self._nth].name)
-    value: Any = property(lambda self: self._rows[self._nth].value)
-    mod_revision: Any = property(lambda self: self._rows[self._nth].mod_revision)
-
-    @property
-    def remaining(self) -> float | None:
-        return self._rows[self._nth].remaining_ms / 1000 or None
-
-    def _decoded(self) -> StateItem:
-        return _item(self._rows[self._nth])

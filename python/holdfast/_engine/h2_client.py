@@ -1,8 +1,7 @@
-"""The h2 client, configured for Holdfast's nodes and patched in four places.
+"""The h2 client, configured for Holdfast's nodes and patched in three places.
 
 - Streams continue after a GOAWAY (RFC 9113, 6.8). Unpatched, h2 treats the connection as closed and
   discards pending output (python-hyper/h2, issue 1181).
-- Data that leaves its stream open is framed here. h2 would copy it three more times.
 - Incoming frames are not formatted for h2's unused log.
 - hpack's debug log of every header is dropped on the loop's thread. Otherwise that thread could
   block on the lock of a log handler that was interrupted by a signal handler making a call.
@@ -13,14 +12,12 @@ If a token is given, every request carries it. Like h2, the client is not thread
 from __future__ import annotations
 
 import logging
-import struct
 from typing import TYPE_CHECKING, Any
 
 from h2.config import H2Configuration
 from h2.connection import ConnectionInputs, H2Connection, H2ConnectionStateMachine
 from h2.frame_buffer import FrameBuffer
 from h2.settings import SettingCodes, Settings
-from h2.stream import StreamState
 from hpack import Encoder
 
 from holdfast._engine import loop
@@ -38,8 +35,6 @@ FRAME_BYTES_MAX = 1 << 20
 """Largest accepted frame, in bytes."""
 HEADERS_BYTES_MAX = 64 << 10
 """Largest accepted header list, in bytes. A status with details takes a few hundred."""
-_DATA_HEADER = struct.Struct(">IBI")
-"""RFC 9113, 4.1: the length with the type (0) in its last byte, the flags, and the stream."""
 
 for _name in ("hpack.hpack", "hpack.table"):
     logging.getLogger(_name).addFilter(lambda _: not loop.is_current())
@@ -88,15 +83,10 @@ class H2Client(H2Connection):
 
     def send_part(self, stream_id: int, data: memoryview, *, is_last: bool) -> None:
         """As ``send_data``, for data that fits into the windows but may need several frames."""
-        stream, size = self.streams[stream_id], self.max_outbound_frame_size
-        while data and stream.state_machine.state is StreamState.OPEN:
-            if is_last and len(data) <= size:
-                break
-            frame, data = data[:size], data[size:]
-            self.outbound_flow_control_window -= len(frame)
-            stream.outbound_flow_control_window -= len(frame)
-            self._data_to_send += _DATA_HEADER.pack(len(frame) << 8, 0, stream_id)
-            self._data_to_send += frame
+        size = self.max_outbound_frame_size
+        while len(data) > size:
+            self.send_data(stream_id, data[:size])
+            data = data[size:]
         if data or is_last:
             self.send_data(stream_id, data, end_stream=is_last)
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import functools
 import struct
 import threading
 import urllib.parse
@@ -34,10 +33,6 @@ PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 MESSAGE_BYTES_MAX = 260 << 20
 """Largest accepted message, in bytes. One read returns at most 256 values of 1 MiB, plus their
 names."""
-_LARGE_BYTES = 64 << 10
-"""Largest message whose copies fit into the freed memory that glibc keeps by default."""
-_BLOCK_BYTES = 4 << 20
-"""Half of what the copies of the longest value take together, in bytes."""
 _CLUSTER = "holdfast-cluster"
 """The metadata key that names a call's cluster. Any other cluster refuses the call."""
 _LEVEL = "holdfast-level"
@@ -121,20 +116,7 @@ def _field(name: str, value: str) -> HeaderTuple:
 
 def enveloped(message: bytes) -> bytes:
     """Frames a message for a stream: uncompressed, with a length prefix."""
-    if len(message) > _LARGE_BYTES:
-        _keep_freed_memory()
     return _PREFIX.pack(0, len(message)) + message
-
-
-@functools.cache
-def _keep_freed_memory() -> None:
-    """Makes glibc reuse the memory of a large message's copies, in h2 and protobuf.
-
-    It keeps freed memory up to twice the largest block that the process has freed (the dynamic
-    thresholds in ``mallopt(3)``). The copies together are larger, so each call would get new pages
-    from the kernel, which takes two thirds of its time. This block is never touched.
-    """
-    bytes(_BLOCK_BYTES)
 
 
 def _unbase64(text: str) -> bytes | None:
@@ -182,8 +164,6 @@ class Incoming:
             if compressed or size > MESSAGE_BYTES_MAX:
                 what = "compressed" if compressed else f"{size} bytes long"
                 raise Status(INTERNAL, f"the response is {what}")
-            if size > _LARGE_BYTES:
-                _keep_freed_memory()
             if len(buffer) - at < _PREFIX.size + size:
                 break
             at += _PREFIX.size

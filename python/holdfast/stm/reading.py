@@ -9,7 +9,7 @@ from holdfast._engine import clock
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, common_pb2, stm_pb2
 
-from .value import Listed, from_wire
+from .value import from_wire
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -91,11 +91,13 @@ class Reader:
         ]
         return response.header.revision, found
 
-    def listing(self, key_prefix: bytes, *, only_keys: bool = False) -> Iterator[Listed]:
+    def listing(
+        self, key_prefix: bytes, *, only_keys: bool = False
+    ) -> Iterator[tuple[int, list[Variable]]]:
         """Lists the variables with a prefix of their encoded keys, in parts, at one revision.
 
-        There is at least one part. Raises Unavailable if the stream breaks, and Refused if the
-        program reads nothing for 10 s.
+        There is at least one part, and each has that revision. Raises Unavailable if the stream
+        breaks, and Refused if the program reads nothing for 10 s.
         """
         request = stm_pb2.ListVariablesRequest(
             namespace=self.client.namespace, key_prefix=key_prefix, only_keys=only_keys
@@ -103,7 +105,10 @@ class Reader:
         stream = result_of(self.client.engine.stream(calls.LIST_VARIABLES, request))
         try:
             for response in stream:
-                yield Listed(response, not only_keys, self.allow_pickle)
+                header, rows = response.header, response.variables
+                cluster, allow_pickle = header.cluster_id, self.allow_pickle
+                found = [from_wire(cluster, row, not only_keys, allow_pickle) for row in rows]
+                yield header.revision, found
                 if response.is_last:
                     return
         finally:

@@ -21,7 +21,7 @@ from .queue import Queue
 from .reading import Reader, until
 from .transact import Runner
 from .transaction import Isolation, Transaction
-from .value import PLAIN_TYPES, LazySnapshot, Snapshot, Variable
+from .value import PLAIN_TYPES, Snapshot, Variable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -178,8 +178,8 @@ class Store:
 
         Raises LimitReached (``SLOW_READER``) if the program reads nothing for 10 s.
         """
-        for part in self._reader.listing(_prefix(prefix)):
-            yield from part.variables()
+        for _, variables in self._reader.listing(_prefix(prefix)):
+            yield from variables
 
     def delete(self, key: Key) -> bool:
         """Deletes a variable, whatever its value; returns whether it existed. Blocks.
@@ -264,7 +264,8 @@ class Store:
         return [dataclasses.replace(one, key=key) for key, one in zip(keys, found)]
 
     def _collect(self, prefix: Part, *, only_keys: bool) -> Snapshot:
-        return LazySnapshot(list(self._reader.listing(_prefix(prefix), only_keys=only_keys)))
+        parts = list(self._reader.listing(_prefix(prefix), only_keys=only_keys))
+        return Snapshot(parts[0][0], tuple(variable for _, found in parts for variable in found))
 
 
 def _budget(seconds: float) -> float:

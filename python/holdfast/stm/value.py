@@ -14,10 +14,9 @@ import json
 import math
 import pickle
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from holdfast._allowed import Allowed, NotAllowedError, Unpickler, first_refused
-from holdfast._lazy import Lazy
 from holdfast._wire import stm_pb2
 from holdfast.errors import HoldfastError
 
@@ -201,63 +200,6 @@ class Snapshot:
         Raises CodecError as :attr:`Variable.value`.
         """
         return {found.key: found.value for found in self.variables if found.version > 0}
-
-
-class Listed(NamedTuple):
-    """One part of a listing; ``has_values`` tells whether it includes the values."""
-
-    response: stm_pb2.ListVariablesResponse
-    has_values: bool
-    allow_pickle: bool | Allowed
-
-    def variables(self) -> list[Variable]:
-        """Decodes its variables."""
-        cluster, rows = self.response.header.cluster_id, self.response.variables
-        return [from_wire(cluster, row, self.has_values, self.allow_pickle) for row in rows]
-
-
-class LazySnapshot(Lazy, Snapshot):
-    """The snapshot of a listing. :meth:`values` needs no object for each variable."""
-
-    __slots__ = ("_held",)
-
-    _held: list[Listed] | Snapshot
-    """The parts, until the variables replace them."""
-
-    def __init__(self, parts: list[Listed]) -> None:
-        object.__setattr__(self, "_held", parts)
-
-    @property
-    def revision(self) -> int:
-        """See :class:`Snapshot`."""
-        held = self._held
-        return held[0].response.header.revision if isinstance(held, list) else held.revision
-
-    @property
-    def variables(self) -> tuple[Variable, ...]:
-        """See :class:`Snapshot`."""
-        return self._decoded().variables
-
-    def values(self) -> dict[Key, Any]:
-        """See :class:`Snapshot`."""
-        held = self._held
-        if not isinstance(held, list) or not held[0].has_values:
-            return super().values()
-        allow_pickle, plain = held[0].allow_pickle, Codec.BYTES.value
-        return {
-            decode(row.key): (
-                row.value if row.codec == plain else _content(row).decode(allow_pickle=allow_pickle)
-            )
-            for part in held
-            for row in part.response.variables
-        }
-
-    def _decoded(self) -> Snapshot:
-        held = self._held
-        if isinstance(held, list):
-            held = Snapshot(self.revision, tuple(one for part in held for one in part.variables()))
-            object.__setattr__(self, "_held", held)
-        return held
 
 
 def from_wire(
