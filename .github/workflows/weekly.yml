@@ -18,7 +18,7 @@ jobs:
     outputs:
       parts: ${{ steps.parts.outputs.names }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -60,7 +60,7 @@ jobs:
         # The disks of a site's machines are overlays, which cannot lie on the container's own overlay.
         - scratch:/tmp
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # Tests take the Python packages of the releases from the history.
           fetch-depth: 0
@@ -80,7 +80,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - uses: actions/download-artifact@v8
@@ -106,7 +106,7 @@ jobs:
       # The targets keep their files in /dev/shm.
       options: --init --shm-size 1g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: cargo install --locked cargo-fuzz

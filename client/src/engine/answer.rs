@@ -121,15 +121,6 @@ impl Answer {
         }
     }
 
-    /// Whether the node lacks the method, or the cluster's feature level is too low for the request.
-    pub(super) fn asks_for_upgrade(&self) -> bool {
-        let Answer::Refused(Refusal { reason, .. }) = self else { return false };
-        matches!(
-            Reason::from_str_name(reason),
-            Some(Reason::Unimplemented | Reason::UpgradePending)
-        )
-    }
-
     /// Turns a missing method into the refusal that an upgraded node of the same cluster gives.
     pub(super) fn of_older_node(mut self) -> Answer {
         if let Answer::Refused(refusal) = &mut self

@@ -188,22 +188,20 @@ impl Fenced {
         }
     }
 
-    /// The fence that `error` refuses. The refusal's `nth` would mislead if the fallback has sent fewer fences.
+    /// The fence that `error` refuses.
     fn refused(&self, error: &Error) -> Option<&Carried> {
         let Error::Refused { fields, .. } = error else { return None };
-        let has = |name: &str, value: &dyn ToString| {
-            fields.get(name).is_none_or(|named| *named == value.to_string())
-        };
-        let is_claim = match error.known_reason() {
-            Some(Reason::StaleFence | Reason::UnknownChangeSource) => true,
-            Some(Reason::LockLost) => false,
-            _ => return None,
-        };
-        self.fences.iter().find(|Carried { fence, .. }| {
-            fence.lock.is_empty() == is_claim
-                && has("token", &fence.token)
-                && has("changesource_id", &fence.changesource_id)
-        })
+        match error.known_reason()? {
+            Reason::StaleFence | Reason::LockLost => {
+                self.fences.get(fields.get("nth")?.parse::<usize>().ok()?)
+            }
+            // The source was removed. This refusal has no `nth`.
+            Reason::UnknownChangeSource => {
+                let source: i64 = fields.get("changesource_id")?.parse().ok()?;
+                self.fences.iter().find(|carried| carried.fence.changesource_id == source)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -212,8 +210,8 @@ impl Request for Fenced {
         self.request.method()
     }
 
-    fn path(&self) -> &'static str {
-        self.method().twin.unwrap_or_else(|| self.request.path())
+    fn level(&self) -> u32 {
+        self.request.level()
     }
 
     fn size(&self) -> usize {
@@ -227,33 +225,6 @@ impl Request for Fenced {
             message::encode(holdfast_proto::FENCES_FIELD, fence, &mut bytes);
         }
         bytes
-    }
-
-    /// The write as release 0.12.0 would send it. This function goes when the floor is level 7.
-    fn below_level_7(&self) -> Option<Arc<dyn Request>> {
-        if self.request.path() == self.path() {
-            // The request has another strict field, or 0.12.0 lacks its method.
-            return None;
-        }
-        let is_explicit = |it: &&Carried| matches!(it.origin, Origin::Explicit);
-        let is_near = |it: &&Carried| matches!(&it.origin, Origin::Environment(grant) if !grant.is_detached());
-        let mut explicit = self.fences.iter().filter(is_explicit);
-        let (own, None) = (explicit.next(), explicit.next()) else { return None };
-        let fence = own.or_else(|| self.fences.iter().rfind(is_near)).map(|it| it.fence.clone());
-        let request: &dyn Any = &*self.request;
-        macro_rules! with_single_fence {
-            ($($request:ident),*) => {$(if let Some(request) = request.downcast_ref::<proto::$request>() {
-                return Some(Arc::new(proto::$request { fence, ..request.clone() }));
-            })*};
-        }
-        with_single_fence!(
-            SetStateRequest,
-            CreateStateRequest,
-            EditStateRequest,
-            DeleteStateRequest,
-            CommitRequest
-        );
-        own.is_none().then(|| self.request.clone())
     }
 }
 

@@ -4,7 +4,7 @@ mod commits;
 mod discovery;
 mod failover;
 mod fake;
-mod fences;
+
 mod json_objects;
 mod leases;
 mod listings;

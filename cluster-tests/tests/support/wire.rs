@@ -139,8 +139,12 @@ impl Wire {
 
     /// Like [`Wire::send`], but sends a unary call through the `Pipeline/Exchange` stream.
     pub(crate) async fn send_piped(&self, path: &str, message: Vec<u8>) -> Answer {
-        let call =
-            v1::PipedCall { id: 1, method: path.to_owned(), timeout_ms: 0, message, level: 0 };
+        self.exchange(v1::PipedCall { method: path.to_owned(), message, ..Default::default() })
+            .await
+    }
+
+    /// Sends one call through a `Pipeline/Exchange` stream of its own.
+    pub(crate) async fn exchange(&self, call: v1::PipedCall) -> Answer {
         let request = v1::ExchangeRequest { calls: vec![call] };
         let mut response: v1::ExchangeResponse = self.call("v1.Pipeline/Exchange", request).await?;
         let answer = response.answers.remove(0);

@@ -74,7 +74,7 @@ pub const PREFIX_DELETES: u32 = 8;
 /// The first level at which an object records the revision that created it.
 pub const OBJECT_REVISIONS: u32 = 8;
 /// The *floor*: a node refuses peers that do not support this level, and takes no writes in a state below it.
-pub const PEER_MIN: u32 = 6;
+pub const PEER_MIN: u32 = 7;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 8;
 

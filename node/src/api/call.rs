@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{
-    Command, Fault, Origin, Reply, Request, Response, State, fences, level, masters, trust,
+    Command, Fault, Origin, Reply, Request, Response, State, fences, level, trust,
 };
-use holdfast_proto::strict::Strict;
 use holdfast_proto::v1;
 use holdfast_proto::v1::Reason;
 use tonic::metadata::MetadataMap;
@@ -40,8 +39,6 @@ pub(crate) struct Call {
     pub(crate) link: Option<Arc<Link>>,
     /// Whether the call arrived as a message in a `Pipeline` stream, rather than as a separate gRPC request.
     pub(crate) is_piped: bool,
-    /// Whether the call's method is one of the service `Strict`.
-    pub(crate) is_strict: bool,
 }
 
 impl Call {
@@ -54,7 +51,6 @@ impl Call {
             caller: None,
             link: None,
             is_piped: false,
-            is_strict: false,
         }
     }
 
@@ -138,34 +134,6 @@ impl Call {
         self.typed((reply.unfenced(), revision))
     }
 
-    /// Refuses a strict field outside the service `Strict`, so that no program comes to send it where an older node
-    /// would ignore it.
-    pub(crate) fn check_twin(&self, request: &impl Strict) -> Result<()> {
-        let message = "the request sets a strict field, such as fences or expire_ms; \
-                       call the same method of the service holdfast.v1.Strict";
-        (self.is_strict || !request.is_strict()).ok_or_else(|| self.node.bad_request(message))
-    }
-
-    /// Whether the cluster has reached a feature level. A no costs a read barrier, because this node may lag.
-    pub(crate) async fn has_level(&self, level: u32) -> Result<bool> {
-        Ok(self.node.applied.level() >= level || self.read(None).await?.header().level >= level)
-    }
-
-    /// The command that ends a lease. `idle_ms` reports failed work. A cluster that is too old for either word does not
-    /// get it.
-    pub(crate) async fn end_of_lease(
-        &self,
-        namespace: String,
-        lease: u64,
-        is_lost: bool,
-        idle_ms: Option<u64>,
-    ) -> Result<masters::Command> {
-        Ok(match (is_lost || idle_ms.is_some()) && self.has_level(level::FENCE_LISTS).await? {
-            true => masters::Command::RevokeLease { namespace, lease, idle_ms },
-            false => masters::Command::CloseLease { namespace, lease },
-        })
-    }
-
     /// Changes the CA, a credential, an invitation or the seed. Converts a `Denial` reply into a gRPC error.
     pub(crate) async fn change_trust(&self, command: trust::Command) -> Result<Header> {
         let (reply, header) = self.write_without_session(command).await?;
@@ -179,24 +147,27 @@ impl Call {
         command: Command,
     ) -> Result<(Reply, u64)> {
         let (request, deadline) = (Request { origin, command }, self.deadline());
-        self.check_level(request.level(), deadline).await?;
+        self.check_level(request.level()).await?;
         submit(&self.node, request, deadline).await
     }
 
-    /// Waits until the leader has raised the cluster's feature level to the floor. Then refuses the call if that level is
-    /// below `level`, because some node might not support the call.
-    async fn check_level(&self, level: u32, deadline: Instant) -> Result<()> {
+    /// Refuses the call if the cluster's feature level is below `level`, because some node might not support the call.
+    /// First waits for the raises that the leader makes without asking anybody.
+    pub(crate) async fn check_level(&self, level: u32) -> Result<()> {
         let node = &self.node;
         if node.applied.level() >= level.max(level::PEER_MIN) {
             return Ok(());
         }
+        let deadline = self.deadline();
         // This node's state may be lagging, so catch up before refusing.
         self.read(None).await?;
-        if !node.reach_level(level::PEER_MIN, deadline).await {
+        let is_alone = node.peers.roster().others().is_empty();
+        let certain = if is_alone { level::KNOWN } else { level::PEER_MIN };
+        if !node.reach_level(certain, deadline).await {
             let message = "the leader has not raised the feature level yet";
             return Err(node.rejected(Code::Unavailable, Reason::NoLeader, message));
         }
-        if node.applied.level() < level { Err(node.upgrade_pending()) } else { Ok(()) }
+        if node.applied.level() < level { Err(node.upgrade_pending(level)) } else { Ok(()) }
     }
 
     /// Refuses a read whose response is too large for a pipeline or for the budget. A short request can ask for many

@@ -170,8 +170,9 @@ impl Node {
     }
 
     /// The status of a call that some nodes may not support yet.
-    pub(crate) fn upgrade_pending(&self) -> Status {
-        let cause = "some node runs an older release, which does not know this call";
+    pub(crate) fn upgrade_pending(&self, level: u32) -> Status {
+        let cause =
+            &format!("this call needs feature level {level}, but a node runs an older release");
         advised(cause, "upgrade all nodes first", |message| {
             self.rejected(Code::FailedPrecondition, Reason::UpgradePending, message)
         })

@@ -213,8 +213,8 @@ impl ServeError {
 
     fn old_release(member: u64) -> ServeError {
         let what = "this release cannot run beside the other nodes";
-        let cause = format!("n{member} runs a release before 0.12.0");
-        let help = "upgrade to 0.12.0 first, which can open this directory, or stop all nodes and \
+        let cause = format!("n{member} runs a release before 0.13.0");
+        let help = "upgrade to 0.13.0 first, which can open this directory, or stop all nodes and \
                     start them with this release";
         ServeError::new("old-release", what, cause, help)
     }

@@ -35,6 +35,7 @@ impl State {
             leader_id: node_id,
             revision: 1,
             term: 1,
+            cluster_level: 8,
             ..Default::default()
         };
         let next_session = SESSION * node_id;

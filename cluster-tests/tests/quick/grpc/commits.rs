@@ -6,7 +6,6 @@ use holdfast_cluster_tests::{Cluster, connect};
 use holdfast_machine::limits::{COMMIT_BYTES_MAX, COMMIT_STEPS_MAX};
 use holdfast_proto::v1;
 use holdfast_proto::v1::state_step::Step::{self, Delete, ExpectRevision, Put};
-use holdfast_proto::v1::strict_client::StrictClient;
 use holdfast_proto::v1::watch_client::WatchClient;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -19,9 +18,9 @@ async fn a_follower_forwards_them_up_to_their_limits() -> anyhow::Result<()> {
     let channel = connect(&cluster.endpoint(cluster.follower().await?)).await?;
     let mut raw = Raw::on(channel.clone()).await?;
     bad_steps_are_refused(&mut raw).await.context("bad steps")?;
-    the_largest_reaches_a_watcher_whole(&mut raw, channel.clone()).await.context("largest")?;
-    a_delete_can_have_a_condition(&mut raw, channel.clone()).await.context("delete")?;
-    a_list_can_have_a_prefix(&mut raw, channel).await.context("list")?;
+    the_largest_reaches_a_watcher_whole(&mut raw, channel).await.context("largest")?;
+    a_delete_can_have_a_condition(&mut raw).await.context("delete")?;
+    a_list_can_have_a_prefix(&mut raw).await.context("list")?;
     cluster.finish().await
 }
 
@@ -87,8 +86,8 @@ async fn the_largest_reaches_a_watcher_whole(
     Ok(())
 }
 
-async fn a_delete_can_have_a_condition(raw: &mut Raw, channel: Channel) -> anyhow::Result<()> {
-    let (object_id, mut strict) = (raw.object("deleted", "c").await?, StrictClient::new(channel));
+async fn a_delete_can_have_a_condition(raw: &mut Raw) -> anyhow::Result<()> {
+    let (object_id, mut state) = (raw.object("deleted", "c").await?, raw.state.clone());
     raw.set(object_id, "k", b"1").await?;
     let present = raw.get(object_id, "k").await?.mod_revision;
     let mut request = |object_id, revision| v1::DeleteStateRequest {
@@ -99,10 +98,9 @@ async fn a_delete_can_have_a_condition(raw: &mut Raw, channel: Channel) -> anyho
         ..Default::default()
     };
     let fence = Some(v1::Fence { lock: "l".to_owned(), token: 1, ..Default::default() });
-    let stale =
-        strict.delete_state(v1::DeleteStateRequest { fence, ..request(object_id, present) });
+    let stale = state.delete_state(v1::DeleteStateRequest { fence, ..request(object_id, present) });
     refused(stale.await, Code::FailedPrecondition, "LOCK_LOST", &[])?;
-    let unknown = strict.delete_state(request(1_000_000, 0)).await;
+    let unknown = state.delete_state(request(1_000_000, 0)).await;
     refused(unknown, Code::NotFound, "UNKNOWN_OBJECT", &[])?;
     for (revision, expected) in [
         (0, (false, true, present)),
@@ -111,16 +109,16 @@ async fn a_delete_can_have_a_condition(raw: &mut Raw, channel: Channel) -> anyho
         (present, (false, true, 0)),
         (0, (false, false, 0)),
     ] {
-        let answer = strict.delete_state(request(object_id, revision)).await?.into_inner();
+        let answer = state.delete_state(request(object_id, revision)).await?.into_inner();
         assert_eq!((answer.deleted, answer.is_mismatch, answer.mod_revision), expected);
     }
     Ok(())
 }
 
-async fn a_list_can_have_a_prefix(raw: &mut Raw, channel: Channel) -> anyhow::Result<()> {
+async fn a_list_can_have_a_prefix(raw: &mut Raw) -> anyhow::Result<()> {
     let keys = ["a", "b", "b\0", "b/1", "c"];
     commit(raw, keys.map(|key| step("listed", key, Put(vec![]))).into()).await?;
-    let (object_id, mut strict) = (raw.object("listed", "c").await?, StrictClient::new(channel));
+    let object_id = raw.object("listed", "c").await?;
     for (prefix, after, expected, more) in [
         ("b", "", &keys[1..3], true),
         ("b", "b", &keys[2..4], false),
@@ -130,7 +128,7 @@ async fn a_list_can_have_a_prefix(raw: &mut Raw, channel: Channel) -> anyhow::Re
         let (prefix, after_name) = (prefix.to_owned(), after.to_owned());
         let request =
             v1::ListStateRequest { object_id, prefix, after_name, limit: 2, ..Default::default() };
-        let page = strict.list_state(request).await?.into_inner();
+        let page = raw.state.list_state(request).await?.into_inner();
         let names = Vec::from_iter(page.items.iter().map(|item| item.name.as_str()));
         assert_eq!((&names[..], page.more), (expected, more));
     }

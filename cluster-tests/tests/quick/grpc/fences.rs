@@ -6,13 +6,11 @@ use holdfast_cluster_tests::{Cluster, connect};
 use holdfast_proto::v1;
 use holdfast_proto::v1::strict_client::StrictClient;
 use tonic::Code::{FailedPrecondition, InvalidArgument};
-use tonic::transport::Channel;
 
 use crate::support::raw::{Answer, Raw, refused};
 
 struct Writer {
     raw: Raw,
-    strict: StrictClient<Channel>,
     object_id: i64,
 }
 
@@ -22,12 +20,11 @@ async fn a_follower_passes_them_on_and_says_how_a_lock_has_ended() -> anyhow::Re
     let channel = connect(&cluster.endpoint(cluster.follower().await?)).await?;
     let mut raw = Raw::on(channel.clone()).await?;
     let object_id = raw.object("fences", "test").await?;
-    let mut writer = Writer { raw, strict: StrictClient::new(channel), object_id };
+    let mut writer = Writer { raw, object_id };
     let (_, held) = writer.lock("held").await?;
 
-    // The plain method refuses the list, which an older node would ignore there.
-    let request = writer.request(vec![held.clone()]);
-    refused(writer.raw.state.set_state(request).await, InvalidArgument, "BAD_REQUEST", &[])?;
+    // Programs of the previous release call the same method in `Strict`.
+    StrictClient::new(channel).set_state(writer.request(vec![held.clone()])).await?;
     writer.set(vec![held.clone(); 64]).await?;
     let fields = [("field", "fences"), ("actual", "65")];
     refused(writer.set(vec![held.clone(); 65]).await, InvalidArgument, "OUT_OF_BOUNDS", &fields)?;
@@ -50,7 +47,12 @@ async fn a_follower_passes_them_on_and_says_how_a_lock_has_ended() -> anyhow::Re
         // The single fence counts as the last one.
         let request =
             v1::SetStateRequest { fence: Some(fence), ..writer.request(vec![held.clone()]) };
-        refused(writer.strict.set_state(request).await, FailedPrecondition, "LOCK_LOST", &fields)?;
+        refused(
+            writer.raw.state.set_state(request).await,
+            FailedPrecondition,
+            "LOCK_LOST",
+            &fields,
+        )?;
     }
 
     // A commit under fences may be as large as one without.
@@ -62,7 +64,7 @@ async fn a_follower_passes_them_on_and_says_how_a_lock_has_ended() -> anyhow::Re
     };
     let (context, writes, fences) = (writer.raw.context(), (0..5).map(put).collect(), vec![held]);
     let commit = v1::CommitRequest { context, writes, fences, ..Default::default() };
-    ensure!(writer.strict.commit(commit).await?.into_inner().committed);
+    ensure!(writer.raw.stm.commit(commit).await?.into_inner().committed);
     cluster.finish().await
 }
 
@@ -90,6 +92,6 @@ impl Writer {
 
     async fn set(&mut self, fences: Vec<v1::Fence>) -> Answer<()> {
         let request = self.request(fences);
-        self.strict.set_state(request).await.map(drop)
+        self.raw.state.set_state(request).await.map(drop)
     }
 }

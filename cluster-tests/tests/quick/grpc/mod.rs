@@ -5,5 +5,6 @@ mod commits;
 mod fences;
 mod headers;
 mod health;
+mod level;
 mod recipe;
 mod runtimes;

@@ -72,27 +72,6 @@ async fn a_fork_resumes_cursors_but_ends_a_running_follower() -> anyhow::Result<
     cluster.finish().await
 }
 
-/// This release knows no predecessors. Its first node opens the restored directory, and sends the others a snapshot.
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_0_12_0_carry_the_predecessors_for_a_newer_one() -> anyhow::Result<()> {
-    let Some(old) = released("0.12.0")? else { return Ok(()) };
-    let cluster = &Cluster::start(2, Options { program: Some(old), ..Options::electing() }).await?;
-    let cursor = write(cluster, "o", "a").await?;
-    cluster.ok("backup @/file")?;
-    restore(cluster).await?;
-    write(cluster, "o", "b").await?;
-    let error = first(cluster, "o", &cursor).await?.err().context("it is refused")?;
-    assert_eq!(error.reason(), Some("OTHER_CLUSTER"));
-
-    cluster.stop(1).await?;
-    cluster.set_program(1, holdfast()?);
-    cluster.start_node(1)?;
-    cluster.settled().await?;
-    let batch = Stream::open(&Caller::of(cluster, 1), "object=o", &cursor)?.data()?;
-    ensure!(batch.contains(r#""after_gap":true"#) && batch.contains(r#""key":"b""#), "{batch}");
-    cluster.finish().await
-}
-
 /// Writes a key, and returns the cursor of its batch.
 async fn write(cluster: &Cluster, object: &str, key: &str) -> anyhow::Result<String> {
     let state = cluster.client().state();

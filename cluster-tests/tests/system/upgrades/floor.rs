@@ -1,11 +1,9 @@
 //! A node takes no part with a release below the floor. A stand-in that only answers `Hello` plays that release.
-//! Up to 0.8.0 its answer names a low level. Up to 0.11.0 its calls name none.
 
 use anyhow::{Context as _, ensure};
 use futures::future::ready;
 use holdfast_cluster_tests::{
     Cluster, HANG, Options, connect, holdfast, machines, ports, previous_release, released,
-    wait_for,
 };
 use holdfast_machine::level;
 use holdfast_proto::peer::peer_client::PeerClient;
@@ -77,21 +75,12 @@ async fn an_old_node_is_neither_called_nor_answered_nor_added() -> anyhow::Resul
 async fn a_node_stops_beside_an_old_leader() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let (old, new) = (cluster.leader().await?, cluster.follower().await?);
-    let hello = replace_by_old(&cluster, old).await?;
+    replace_by_old(&cluster, old).await?;
     cluster.kill_all();
     cluster.start_node(new)?;
-    let greets = async || {
-        let mut peer = PeerClient::new(connect(&cluster.peer_endpoint(new)).await.ok()?);
-        peer.hello(call_of(&hello, peer::HelloRequest::default()).ok()?).await.ok()
-    };
-    let has_stopped = async || {
-        greets().await;
-        cluster.log(new).ok()?.contains("old-release").then_some(())
-    };
-    wait_for("the node stops", HANG, has_stopped).await?;
     ensure!(cluster.wait_end(new, HANG).await?.code() == Some(5));
     let said = cluster.log(new)?;
-    ensure!(said.contains("a release before 0.12.0"), "{said}");
+    ensure!(said.contains("a release before 0.13.0"), "{said}");
     Ok(())
 }
 
@@ -106,7 +95,7 @@ async fn a_new_node_joins_a_leader_of_the_previous_release() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// Kills a node, and lets a stand-in of 0.11.0 answer as its next start. Returns that answer.
+/// Kills a node, and lets a stand-in of an old release answer as its next start. Returns that answer.
 async fn replace_by_old(cluster: &Cluster, index: usize) -> anyhow::Result<peer::HelloResponse> {
     let endpoint = cluster.peer_endpoint(index);
     let asked = PeerClient::new(connect(&endpoint).await?);
@@ -117,12 +106,12 @@ async fn replace_by_old(cluster: &Cluster, index: usize) -> anyhow::Result<peer:
     let real = cluster.wait("the node knows its leader", knows_leader).await?;
     cluster.kill(index);
     let (nonce, starts) = (real.nonce ^ 1, real.starts + 1);
-    let hello = peer::HelloResponse { nonce, starts, level: 6, ..real };
+    let hello = peer::HelloResponse { nonce, starts, level: LOW, ..real };
     tokio::spawn(answer_as_old(TcpListener::bind(endpoint).await?, hello.clone()));
     Ok(hello)
 }
 
-/// A call as 0.11.0 makes it, from the node that answers with `hello`.
+/// A call from the node that answers with `hello`.
 fn call_of<T>(hello: &peer::HelloResponse, message: T) -> anyhow::Result<Request<T>> {
     let mut call = Request::new(message);
     call.metadata_mut().insert("holdfast-cluster", hello.cluster_id.parse()?);
@@ -131,6 +120,7 @@ fn call_of<T>(hello: &peer::HelloResponse, message: T) -> anyhow::Result<Request
         ("holdfast-incarnation", hello.incarnation),
         ("holdfast-nonce", hello.nonce),
         ("holdfast-starts", hello.starts),
+        ("holdfast-level", hello.level.into()),
     ] {
         call.metadata_mut().insert(key, number.into());
     }

@@ -28,7 +28,6 @@ pub(super) async fn export(
 }
 
 pub(super) async fn import(call: Call, request: v1::ImportRequest) -> Result<v1::ImportResponse> {
-    call.check_twin(&request)?;
     let rows: Option<Vec<_>> = request.rows.into_iter().map(from_wire).collect();
     let rows = rows.ok_or_else(|| call.node.bad_request("rows: a row is empty"))?;
     let command = import::Command { namespace: namespace(request.namespace), rows };

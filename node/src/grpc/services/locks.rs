@@ -54,9 +54,9 @@ pub(super) async fn release_lock(
 ) -> Result<v1::ReleaseLockResponse> {
     let v1::ReleaseLockRequest { context, name, token, .. } = request;
     let namespace = namespace(request.namespace);
-    let command = match !request.by_holder && call.has_level(level::FENCE_LISTS).await? {
-        true => Command::Revoke { namespace, name, token },
-        false => Command::Release { namespace, name, token },
+    let command = match request.by_holder {
+        true => Command::Release { namespace, name, token },
+        false => Command::Revoke { namespace, name, token },
     };
     let (reply, header) = call.write(context, command).await?;
     let Reply::Released(released) = reply else {

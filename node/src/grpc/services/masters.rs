@@ -118,7 +118,10 @@ pub(super) async fn close_lease(
 ) -> Result<v1::CloseLeaseResponse> {
     let (namespace, lease) = (namespace(request.namespace), request.lease_id);
     let fence_released = is_released(&call, &namespace, lease, request.fence).await?;
-    let command = call.end_of_lease(namespace, lease, request.is_lost, request.idle_ms).await?;
+    let command = match (request.is_lost, request.idle_ms) {
+        (false, None) => Command::CloseLease { namespace, lease },
+        (_, idle_ms) => Command::RevokeLease { namespace, lease, idle_ms },
+    };
     let (reply, header) = call.write(request.context, command).await?;
     let Reply::Closed { freed } = reply else {
         return Err(unexpected(reply));

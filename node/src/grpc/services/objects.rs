@@ -28,7 +28,6 @@ pub(super) async fn save_objects(
     call: Call,
     request: v1::SaveObjectsRequest,
 ) -> Result<v1::SaveObjectsResponse> {
-    call.check_twin(&request)?;
     let objects = request.objects.into_iter().map(small).collect::<Result<_, _>>();
     let objects = objects.map_err(|message| call.node.bad_request(message))?;
     let command = Command::Save { namespace: namespace(request.namespace), objects };
@@ -57,7 +56,6 @@ pub(super) async fn commit_upload(
     call: Call,
     request: v1::CommitUploadRequest,
 ) -> Result<v1::CommitUploadResponse> {
-    call.check_twin(&request)?;
     let (namespace, upload) = (namespace(request.namespace), request.upload_id);
     let command = Command::CommitUpload { namespace, upload, objects: request.objects };
     let (reply, header) =
@@ -85,7 +83,6 @@ pub(super) async fn remove_objects(
     call: Call,
     request: v1::RemoveObjectsRequest,
 ) -> Result<v1::RemoveObjectsResponse> {
-    call.check_twin(&request)?;
     let command = Command::Remove { namespace: namespace(request.namespace), ids: request.ids };
     let (reply, header) =
         call.write_fenced(request.context, None, request.fences, Write::Objects(command)).await?;

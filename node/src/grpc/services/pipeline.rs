@@ -118,9 +118,9 @@ impl Exchange {
 }
 
 async fn answer(call: Call, piped: v1::PipedCall) -> v1::PipedAnswer {
-    let v1::PipedCall { id, method, timeout_ms, message, .. } = piped;
+    let v1::PipedCall { id, method, timeout_ms, message, level } = piped;
     let call = if timeout_ms > 0 { call.with_timeout(timeout_ms) } else { call };
-    match carry_out(call, &method, message.into()).await {
+    match carry_out(call, &method, level, message.into()).await {
         Ok(message) => v1::PipedAnswer { id, message, ..Default::default() },
         Err(status) => v1::PipedAnswer {
             id,
@@ -132,12 +132,16 @@ async fn answer(call: Call, piped: v1::PipedCall) -> v1::PipedAnswer {
     }
 }
 
-async fn carry_out(call: Call, path: &str, message: Bytes) -> Result<Vec<u8>> {
+async fn carry_out(call: Call, path: &str, level: u32, message: Bytes) -> Result<Vec<u8>> {
     let Some(Method { path, handler: Handler::Unary(handler) }) = methods::find(path) else {
         let message = format!("{} is not a unary method of this node", quoted(path));
         return Err(Status::unimplemented(message));
     };
     predecode::piped_call(&call, path, &message).await?;
+    if level > call.node.applied.level() {
+        // Boxed, because it is rare, and would enlarge the future of every call.
+        Box::pin(call.check_level(level)).await?;
+    }
     let response = methods::in_lane(path, handler(call, message)).await?.into_inner();
     check_piped_response(response.len()).map(|()| response)
 }

@@ -14,7 +14,6 @@ pub(super) async fn remove_object(
     call: Call,
     request: v1::RemoveObjectRequest,
 ) -> Result<v1::RemoveObjectResponse> {
-    call.check_twin(&request)?;
     let target = Target::Object { id: request.object_id, force: request.force };
     let command = Command { namespace: namespace(request.namespace), target };
     let write = Write::Removal(command);

@@ -85,16 +85,12 @@ pub(super) async fn set_state(
     call: Call,
     request: v1::SetStateRequest,
 ) -> Result<v1::SetStateResponse> {
-    call.check_twin(&request)?;
     let key = (namespace(request.namespace), request.object_id, request.name);
     let ((namespace, object, name), value) = (key.clone(), request.value.into());
     let (if_revision, fence) = (request.if_revision, None);
     let command =
         Command::Set { namespace, object, name, value, if_revision, fence, noted_revision: None };
-    // Below that level no value has a lifetime to keep, and a request that gives one is refused.
-    let keeps = request.keep_lifetime
-        && (request.expire_ms > 0 || call.has_level(level::LIFETIMES).await?);
-    let lifetime = if keeps { Lifetime::Keep } else { Lifetime::Replace };
+    let lifetime = if request.keep_lifetime { Lifetime::Keep } else { Lifetime::Replace };
     let command = command.with_lifetime(lifetime(expire_ms(request.expire_ms)));
     let (reply, header) = call
         .write_fenced(request.context, request.fence, request.fences, Write::State(command))
@@ -113,7 +109,6 @@ pub(super) async fn create_state(
     call: Call,
     request: v1::CreateStateRequest,
 ) -> Result<v1::CreateStateResponse> {
-    call.check_twin(&request)?;
     let key = (namespace(request.namespace), request.object_id, request.name);
     let ((namespace, object, name), value) = (key.clone(), request.value.into());
     let fence = None;
@@ -177,7 +172,6 @@ pub(super) async fn delete_state(
     call: Call,
     request: v1::DeleteStateRequest,
 ) -> Result<v1::DeleteStateResponse> {
-    call.check_twin(&request)?;
     if let Some(revision) = request.if_revision {
         return super::commit::delete_if(call, request, revision).await;
     }
@@ -197,7 +191,6 @@ pub(super) async fn edit_state(
     call: Call,
     request: v1::EditStateRequest,
 ) -> Result<v1::EditStateResponse> {
-    call.check_twin(&request)?;
     use v1::edit_state_request::Edit as Asked;
     let edit = match request.edit {
         Some(Asked::Add(added)) => Edit::Add(added),
@@ -237,7 +230,6 @@ pub(super) async fn list_state(
     call: Call,
     request: v1::ListStateRequest,
 ) -> Result<v1::ListStateResponse> {
-    call.check_twin(&request)?;
     let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
     let (object, limit) = (request.object_id, page_limit(request.limit));
     let page = values::list_prefix(

@@ -36,7 +36,6 @@ pub(super) async fn get_variables(
 }
 
 pub(super) async fn commit(call: Call, request: v1::CommitRequest) -> Result<v1::CommitResponse> {
-    call.check_twin(&request)?;
     let namespace = namespace(request.namespace);
     let comparisons = request.comparisons.into_iter().map(|comparison| Comparison {
         key: comparison.key.into(),

@@ -1,31 +1,8 @@
-//! The service `Strict`: each method marks its call, and passes it to its twin.
+//! The service `Strict`: other paths for some methods.
 
-use holdfast_proto::v1;
-
-use super::{objects, removal, state, stm};
-use crate::api::call::{Call, Result};
-
-macro_rules! twins {
-    ($($module:ident::$method:ident($request:ident) -> $response:ident;)*) => {$(
-        pub(super) fn $method(
-            call: Call,
-            request: v1::$request,
-        ) -> impl Future<Output = Result<v1::$response>> {
-            $module::$method(Call { is_strict: true, ..call }, request)
-        }
-    )*};
-}
-
-twins! {
-    state::set_state(SetStateRequest) -> SetStateResponse;
-    state::create_state(CreateStateRequest) -> CreateStateResponse;
-    state::edit_state(EditStateRequest) -> EditStateResponse;
-    state::delete_state(DeleteStateRequest) -> DeleteStateResponse;
-    state::list_state(ListStateRequest) -> ListStateResponse;
-    state::import(ImportRequest) -> ImportResponse;
-    stm::commit(CommitRequest) -> CommitResponse;
-    objects::save_objects(SaveObjectsRequest) -> SaveObjectsResponse;
-    objects::commit_upload(CommitUploadRequest) -> CommitUploadResponse;
-    objects::remove_objects(RemoveObjectsRequest) -> RemoveObjectsResponse;
-    removal::remove_object(RemoveObjectRequest) -> RemoveObjectResponse;
-}
+pub(super) use super::objects::{commit_upload, remove_objects, save_objects};
+pub(super) use super::removal::remove_object;
+pub(super) use super::state::{
+    create_state, delete_state, edit_state, import, list_state, set_state,
+};
+pub(super) use super::stm::commit;

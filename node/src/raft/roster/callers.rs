@@ -26,7 +26,7 @@ pub(crate) struct Caller {
     pub(crate) incarnation: u64,
     /// The caller's boot count and nonce. The count is 0 if the caller is in doubt (on a copied directory).
     pub(crate) start: Start,
-    /// The highest feature level that the caller supports; 0 if it does not say, as releases before 0.12.0.
+    /// The highest feature level that the caller supports; 0 if it does not say.
     pub(crate) level: u64,
     /// The target's id and incarnation. A `Hello` has no target.
     pub(crate) to: Option<(u64, u64)>,
@@ -95,22 +95,6 @@ impl Roster {
                 Err(Unwelcome::OldRelease(caller.node_id))
             }
         }
-    }
-
-    /// Records that a member's process runs a release below the floor, if its call shows that. Only calls do: the
-    /// answers of 0.9.0 to 0.12.0 name the same level. Such a node calls back before it answers a first call.
-    pub(crate) fn note_release(&self, caller: &Caller) {
-        if caller.is_old()
-            && caller.cluster_id == self.own.cluster_id
-            && let Some(known) = self.write().get_mut(&caller.node_id)
-        {
-            known.old_nonce = Some(caller.start.nonce);
-        }
-    }
-
-    /// Whether this process of a member has called as a release below the floor.
-    pub(crate) fn is_old(&self, node: u64, nonce: u64) -> bool {
-        self.read().get(&node).is_some_and(|known| known.old_nonce == Some(nonce))
     }
 
     /// Checks that a call is from this node's cluster.

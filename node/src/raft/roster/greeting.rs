@@ -102,7 +102,7 @@ impl Roster {
         if expected.is_some_and(|expected| expected != answer.incarnation) {
             return Err(Stranger::OtherDirectory { endpoint, node: meant });
         }
-        if answer.level < level::PEER_MIN || self.is_old(meant, answer.nonce) {
+        if answer.level < level::PEER_MIN {
             return Err(Stranger::OldRelease { node: meant });
         }
         answer.members.iter().for_each(|member| self.note_elsewhere(member));

@@ -111,8 +111,7 @@ fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<
     let (own, roster) = (peers.own(), peers.roster());
     let is_old = answer.level < level::PEER_MIN && roster.member(answer.node_id).is_some();
     let leads = answer.standing.as_ref().is_some_and(|it| it.leader_id == answer.node_id);
-    if (is_old && roster.is_below_floor()) || (leads && roster.is_old(answer.node_id, answer.nonce))
-    {
+    if is_old && (leads || roster.is_below_floor()) {
         return Err(Unfit::OldRelease(answer.node_id));
     }
     let is_twin = answer.incarnation == own.incarnation && answer.nonce != own.nonce;

@@ -130,7 +130,11 @@ impl Turn<'_> {
         let call = self.call;
         let check = call.rule("CloseLease", |namespace| rule::close_lease(namespace, lease));
         call.pass(check.as_ref()).await?;
-        let command = call.shared().end_of_lease(self.namespace(), lease, false, idle_ms).await?;
+        let namespace = self.namespace();
+        let command = match idle_ms {
+            None => masters::Command::CloseLease { namespace, lease },
+            Some(_) => masters::Command::RevokeLease { namespace, lease, idle_ms },
+        };
         Ok(call.write_in_session(command).await?.1)
     }
 
