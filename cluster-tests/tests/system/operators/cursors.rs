@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Batch, Error};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
+use holdfast_cluster_tests::{Cluster, HANG, Options};
 use serde_json::Value;
 use tokio::time::timeout;
 

@@ -1,6 +1,5 @@
 //! The service `Locks`.
 
-use holdfast_machine::level;
 use holdfast_machine::locks::{self, Command, Party, Reply, Requester, Slots, Want};
 use holdfast_proto::v1;
 

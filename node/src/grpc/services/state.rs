@@ -2,7 +2,7 @@
 
 use holdfast_machine::fences::Write;
 use holdfast_machine::values::{self, Command, Lifetime, Reply};
-use holdfast_machine::{Bytes, Edit, Refusal, State, creators, level, limits, removal};
+use holdfast_machine::{Bytes, Edit, Refusal, State, creators, limits, removal};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ask_to_create_response, keep_creating_response};
 use tonic::Status;
