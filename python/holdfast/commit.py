@@ -88,7 +88,7 @@ class FailedExpectation:
 
 @dataclass(frozen=True)
 class Committed:
-    """The result of a commit."""
+    """The result of a commit. Its truth value is ``committed``."""
 
     committed: bool
     """Whether all expectations held. If not, nothing changed."""
@@ -98,6 +98,9 @@ class Committed:
     """
     failed: list[FailedExpectation]
     """The expectations that did not hold, in the order of the steps."""
+
+    def __bool__(self) -> bool:
+        return self.committed
 
 
 def steps_to_wire(steps: Sequence[Step]) -> list[state_pb2.StateStep]:

@@ -60,7 +60,7 @@ class Value:
 
 @dataclass(frozen=True)
 class Written:
-    """The result of an overwriting write."""
+    """The result of an overwriting write. Its truth value is ``written``."""
 
     written: bool
     """Whether the value was written. False if a concurrent write of another session was applied
@@ -73,10 +73,13 @@ class Written:
     revision: int
     """The revision at which the write was decided."""
 
+    def __bool__(self) -> bool:
+        return self.written
+
 
 @dataclass(frozen=True)
 class Created:
-    """The result of a creating write."""
+    """The result of a creating write. Its truth value is ``created``."""
 
     created: bool
     """Whether this call created the value; true for exactly one caller."""
@@ -86,6 +89,9 @@ class Created:
     """The revision that wrote it."""
     revision: int
     """The revision at which the write was decided."""
+
+    def __bool__(self) -> bool:
+        return self.created
 
 
 @dataclass(frozen=True)

@@ -44,6 +44,15 @@ async def test_a_commit_changes_all_or_nothing(own, client, object_id):
     assert client.state.find_object_id("c", "C") is None
 
 
+def test_a_write_that_loses_is_false(client, object_id):
+    for write in (
+        lambda: client.state.commit([Step.expect(A, "commit", 0), Step.put(A, "commit", 1)]),
+        lambda: client.state.create(object_id, "create", b"1"),
+        lambda: client.state.set(object_id, "set", b"1", if_revision=0),
+    ):
+        assert [bool(write()), bool(write())] == [True, False]
+
+
 def test_a_revision_of_a_replaced_cluster_matches_nothing():
     def fill():
         with cluster.client() as other:

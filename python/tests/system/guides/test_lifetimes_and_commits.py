@@ -14,9 +14,10 @@ import time
 
 import pytest
 
-from tests.support.checkout import ROOT
-from tests.support.cluster import run_cluster, wait_until
+from tests.support.checkout import ROOT, binary
+from tests.support.cluster import isolated, run_cluster, wait_until
 from tests.support.guide import Guide, blocks
+from tests.support.ports import reserved
 from tests.support.scale import HANG, report, scale
 
 PAGE = ROOT / "docs/guides/lifetimes-and-commits.md"
@@ -28,6 +29,24 @@ BACKLOG = 20
 def test_all_blocks_of_the_guide_run(guide: Guide) -> None:
     for block in blocks(PAGE):
         guide.run(block)
+
+
+@pytest.mark.parametrize("recipe", ["receive", "admit"])
+def test_a_recipe_takes_no_outage_for_an_answer(recipe, tmp_path):
+    (block,) = (block for block in blocks(PAGE) if block.code.startswith(f"{recipe}()"))
+    with reserved(range(1)) as (port,):
+        environment = {
+            **isolated(tmp_path, {}),
+            "PATH": f"{tmp_path}:{os.environ['PATH']}",
+            "HOLDFAST_ENDPOINTS": f"127.0.0.1:{port}",
+            "HOLDFAST_TIMEOUT": "100ms",
+        }
+        (tmp_path / "holdfast").symlink_to(binary())
+        done = subprocess.run(
+            ["sh", "-c", block.code], env=environment, capture_output=True, text=True, timeout=HANG
+        )
+    assert "error[" in done.stderr
+    assert (done.stdout, done.returncode > 0) == ("", True)
 
 
 @contextlib.contextmanager
