@@ -52,22 +52,33 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
     }
     let endpoints: Vec<String> = cuts.iter().map(Proxy::address).collect();
 
+    let client = |number: usize| {
+        cluster.client_with(|config| {
+            config.endpoints.clone_from(&endpoints);
+            config.endpoints.rotate_left(number % endpoints.len());
+            // The timeout is short, so that some commits are uncertain at their deadline.
+            config.call_timeout = stretched(CUT_FOR);
+            config.attempt_timeout = stretched(millis(100));
+        })
+    };
+    let store = cluster.client().stm().with_budget(HANG);
+    tokio::time::timeout(HANG, settle_an_applied_commit(&client(0), &store, &losses)).await??;
+
     let (over, is_over) = watch::channel(false);
     let (cut, cuts_begin) = watch::channel(());
     let cutting = tokio::spawn(cut_now_and_then(cuts, cut, is_over));
     let (enough, is_enough) = watch::channel(false);
     let mut so_far = Vec::new();
     let clients = (0..scale(16, timed(8, 4))).map(|number| {
-        let client = cluster.client_with(|config| {
-            config.endpoints.clone_from(&endpoints);
-            config.endpoints.rotate_left(number % endpoints.len());
-            // The timeout is short, so that some commits are uncertain at their deadline.
-            config.call_timeout = stretched(CUT_FOR);
-            config.attempt_timeout = stretched(millis(100));
-        });
         let (tell, told) = watch::channel(Told::default());
         so_far.push(told);
-        tokio::spawn(commit_often(client, number, tell, cuts_begin.clone(), is_enough.clone()))
+        tokio::spawn(commit_often(
+            client(number),
+            number,
+            tell,
+            cuts_begin.clone(),
+            is_enough.clone(),
+        ))
     });
     let clients: Vec<_> = clients.collect();
     let lost = || {
@@ -92,7 +103,6 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
     over.send_replace(true);
     let cuts = cutting.await??;
 
-    let store = cluster.client().stm().with_budget(HANG);
     let mut sum = Told::default();
     for (number, client) in clients.context("the clients hang")?.into_iter().enumerate() {
         let told = client?.with_context(|| format!("client {number}"))?;
@@ -119,6 +129,27 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
         ),
     );
     cluster.finish().await
+}
+
+/// Commits again after an uncertain commit that was applied, which chance gives too seldom in a small run.
+async fn settle_an_applied_commit(
+    client: &Client,
+    direct: &Store,
+    losses: &[LossyCalls],
+) -> anyhow::Result<()> {
+    let key = Key::new("unanswered")?;
+    let mut value = take(&client.stm().with_budget(stretched(BUDGET)), &key).await?;
+    value.set(&1)?;
+    losses.iter().for_each(|lossy| lossy.set_hides_commits(true));
+    while direct.usevar(&key).await?.version() == 0 {
+        ensure!(value.commit().await.is_err(), "a reply has come through");
+    }
+    losses.iter().for_each(|lossy| lossy.set_hides_commits(false));
+    while let Err(error) = value.commit().await {
+        ensure!(matches!(error, CommitError::CommitUncertain { .. }), "it was applied: {error}");
+    }
+    ensure!(value.version() == 1 && direct.usevar(&key).await?.version() == 1, "{value:?}");
+    Ok(())
 }
 
 /// Lengthens all times of an untimed run alike. Otherwise a loaded machine would finish hardly any commit in time.

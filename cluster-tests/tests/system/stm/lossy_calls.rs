@@ -4,7 +4,7 @@ use std::future::{Future, pending, poll_fn};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
@@ -35,6 +35,8 @@ pub(crate) struct LossyCalls {
 struct Losses {
     requests: AtomicUsize,
     replies: AtomicUsize,
+    /// Whether every reply to a commit is lost.
+    hides_commits: AtomicBool,
 }
 
 /// The percentage of requests, and of replies, that are lost.
@@ -60,6 +62,11 @@ impl LossyCalls {
     /// The address where the proxy listens, as `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Sets whether every reply to a commit is lost.
+    pub(crate) fn set_hides_commits(&self, hides: bool) {
+        self.losses.hides_commits.store(hides, Ordering::Relaxed);
     }
 
     /// Returns the number of lost requests and the number of lost replies.
@@ -138,8 +145,11 @@ impl Pipeline for Relay<()> {
         let answers = request.into_inner().map(move |message| {
             let (Relay { channel, losses, .. }, metadata) = (relay.clone(), metadata.clone());
             async move {
+                let message = message?;
+                let is_hidden = losses.hides_commits.load(Ordering::Relaxed)
+                    && message.calls.iter().any(|call| call.method.ends_with("/Commit"));
                 let request =
-                    Request::from_parts(metadata, Default::default(), stream::iter([message?]));
+                    Request::from_parts(metadata, Default::default(), stream::iter([message]));
                 let relayed = losses.relay(async {
                     let mut stream =
                         PipelineClient::new(channel).exchange(request).await.ok()?.into_inner();
@@ -147,7 +157,7 @@ impl Pipeline for Relay<()> {
                     while let Some(part) = stream.message().await.ok()? {
                         answers.extend(part.answers);
                     }
-                    Some(ExchangeResponse { answers })
+                    (!is_hidden).then_some(ExchangeResponse { answers })
                 });
                 relayed.await.ok_or_else(|| Status::unavailable("lost"))
             }
