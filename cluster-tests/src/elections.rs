@@ -1,6 +1,8 @@
 //! Election timers for test nodes.
 
-use crate::scale::is_timed;
+use std::time::Duration;
+
+use crate::scale::{is_timed, millis, slowed};
 
 /// Returns environment variables with election timeouts so long that even a loaded machine triggers no election.
 ///
@@ -9,7 +11,7 @@ use crate::scale::is_timed;
 /// unwanted election.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
-    timers("20000", "21000")
+    timers(millis(20_000), millis(21_000))
 }
 
 /// Returns environment variables with election timeouts that detect a failed leader within seconds, but tolerate a
@@ -19,17 +21,17 @@ pub fn without_elections() -> Vec<(String, String)> {
 /// Test runs that check timing keep the production timeouts.
 #[must_use]
 pub fn slow_elections() -> Vec<(String, String)> {
-    timers("1500", "2000")
+    timers(slowed(millis(1500)), slowed(millis(2000)))
 }
 
-fn timers(election_min_ms: &str, election_max_ms: &str) -> Vec<(String, String)> {
+fn timers(election_min: Duration, election_max: Duration) -> Vec<(String, String)> {
     let timers = [
-        ("HOLDFAST_HEARTBEAT_MS", "200"),
-        ("HOLDFAST_ELECTION_MIN_MS", election_min_ms),
-        ("HOLDFAST_ELECTION_MAX_MS", election_max_ms),
+        ("HOLDFAST_HEARTBEAT_MS", millis(200)),
+        ("HOLDFAST_ELECTION_MIN_MS", election_min),
+        ("HOLDFAST_ELECTION_MAX_MS", election_max),
     ];
     let timers = timers.into_iter().filter(|_| !is_timed());
-    timers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    timers.map(|(name, time)| (name.to_owned(), time.as_millis().to_string())).collect()
 }
 
 /// Converts environment variables for timers into `holdfast serve` flags, which override the node's environment.

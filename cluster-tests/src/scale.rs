@@ -54,10 +54,16 @@ pub fn timed<T>(timed: T, ci: T) -> T {
 }
 
 /// Chooses a ttl, grace period or timeout that a test lets expire. Returns `promised` in a timed run. Otherwise returns
-/// at least 4 s, so that a late renewal by a CPU-starved process does not cause an accidental expiry.
+/// at least 4 s, [`slowed`], so that a late renewal by a CPU-starved process does not cause an accidental expiry.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
-    timed(promised, promised.max(Duration::from_secs(4)))
+    timed(promised, promised.max(slowed(Duration::from_secs(4))))
+}
+
+/// Multiplies a time that must outlast a stalled process by `HOLDFAST_SLOWNESS`, which `scripts/test` measures.
+pub(crate) fn slowed(time: Duration) -> Duration {
+    let Ok(factor) = std::env::var("HOLDFAST_SLOWNESS") else { return time };
+    time.mul_f64(factor.parse().expect("HOLDFAST_SLOWNESS is a number, such as 1.5"))
 }
 
 /// Shorthand for milliseconds.

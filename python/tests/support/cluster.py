@@ -51,7 +51,7 @@ NO_ELECTIONS = elections_after(20)
 """Load alone causes no election."""
 LATE_ELECTIONS = elections_after(2 * STALL)
 """For a test that stops the leader and must know which node that is."""
-QUICK_ELECTIONS = {} if is_timed() else elections_after(1.5)
+QUICK_ELECTIONS = {} if is_timed() else elections_after(0.75 * STALL)
 """As in production for a timed run. With those timeouts, starved debug builds can replace their
 leader faster than they commit a write, so other runs use longer ones."""
 

@@ -23,7 +23,9 @@ HANG = 60.0
 """The limit of every wait that should end, in seconds. It ends hangs and is not a measurement."""
 NEVER = 10 * HANG
 """A ttl or a time-out that no test waits for, in seconds. Code that waits for it fails at HANG."""
-STALL = 2.0
+SLOWNESS = float(os.environ.get("HOLDFAST_SLOWNESS", "1"))
+"""How much longer than usual this machine may stall a process. ``scripts/test`` measures it."""
+STALL = 2.0 * SLOWNESS
 """How long a loaded machine may stall a process, in seconds, in tests that wait for a timer."""
 CROWD = 1000
 """So many waiters overflow Python's stack if each one wakes the next."""

@@ -14,6 +14,8 @@ if [[ -z ${HOLDFAST_RUN:-} ]]; then
   export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips
   export HOLDFAST_PLAN=$HOLDFAST_RUN/plan HOLDFAST_RESULTS=$HOLDFAST_RUN/results
   touch "$HOLDFAST_RUN"/{phases,plan,inventory,results,skips,left-out}
+  export HOLDFAST_SLOWNESS=${HOLDFAST_SLOWNESS:-$("${PYTHON:-python3}" scripts/dev/lib/slowness.py)}
+  echo "this machine's slowness: $HOLDFAST_SLOWNESS"
   sum_up() { if [[ -s $HOLDFAST_RUN/phases ]]; then checks summary "$SECONDS" "$1"; else rm -r "$HOLDFAST_RUN"; fi; }
   trap 'sum_up $?' EXIT
   # Otherwise an interrupted run would be summed up as passed.
@@ -35,6 +37,8 @@ phase() {
   read -r user_ms kernel_ms < <(tail -n 1 "$HOLDFAST_RUN/$name.cpu" | tr -cd '0-9 \n')
   local cpu=$(((10#$user_ms + 10#$kernel_ms) / 1000))
   printf '%s\t%s\t%s\t%s\n' "$name" $((SECONDS - began)) "$cpu" "$status" >>"$HOLDFAST_RUN/phases"
+  # The summary repeats this, but a run that times out has no summary.
+  echo "== $name took $((SECONDS - began)) s, and $cpu s of CPU"
 }
 
 # together FIRST SECOND: runs two functions at once. The output of the second follows that of the first.

@@ -59,7 +59,7 @@ run_tests() {
     checks nextest "${NEXTEST_PROFILE:-default}" --cargo-quiet --workspace --cargo-profile "$profile" "$@"
 }
 
-run_cluster_tests() { run_tests --test cluster "${system[@]}"; }
+run_cluster_tests() { run_tests --test cluster "${system[@]}" "$@"; }
 
 # All tests that start no cluster, with the seeded ones at their full size.
 run_unit_tests() {

@@ -20,11 +20,12 @@ STAND_INS = {
     "scripts/dev/lib/packages": "",
     "scripts/dev/lib/parallel-tests": "",
     "scripts/dev/lib/run_checks.py": "",
-    "scripts/dev/test-newcomer": 'echo "newcomer $1" && [[ $BROKEN != newcomer ]]',
+    "scripts/dev/lib/slowness.py": "",
     "scripts/dev/verify": "echo first build",
     "scripts/test": """
-        . scripts/dev/lib/phases.bash
+        set -o pipefail && . scripts/dev/lib/phases.bash
         echo "tests: optional=$HOLDFAST_RELEASES_OPTIONAL"
+        phase newcomer sh -c "echo newcomer $2 && [ '$BROKEN' != newcomer ]"
         all_passed
     """,
     "target/debug/holdfast": 'echo "holdfast $1" && [[ $BROKEN != demo ]]',
@@ -99,4 +100,4 @@ def test_without_history_the_remedy_comes_first_and_all_else_runs(source, is_clo
 @pytest.mark.parametrize("phase", ["demo", "newcomer"])
 def test_failed_last_phase_fails_the_run(source, phase):
     said = source.run(".ci/run", code=1, BROKEN=phase, CI="true")
-    assert re.search(r"tests: .*holdfast demo.*newcomer --built", said, re.DOTALL)
+    assert re.search(r"tests: .*newcomer --newcomer", said, re.DOTALL)

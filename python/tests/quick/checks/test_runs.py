@@ -28,14 +28,15 @@ def test_cargo_test_fails_if_its_filter_matches_nothing(checkout):
 
 def built(checkout, **programs):
     """The arguments that run these shell scripts as executables of tests."""
-    artifacts = []
+    artifacts, source = [], str(checkout.root / "run/src/lib.rs")
+    checkout.write({"run/Cargo.toml": 'package.name = "few"'})
     for name, text in programs.items():
         checkout.write({name: f"#!/bin/sh\n{text}\n"})
         (checkout.root / name).chmod(0o755)
         artifact = {
             "executable": str(checkout.root / name),
             "profile": {"test": name != "holdfast"},
-            "target": {"name": name},
+            "target": {"name": name, "src_path": source},
             "manifest_path": str(checkout.root / "run/Cargo.toml"),
         }
         artifacts.append(json.dumps(artifact) + "\n")

@@ -117,6 +117,13 @@ def test_a_newcomer_gets_each_executable_without_another_build(checkout):
     assert all(json.loads(one).get("fresh", True) for one in checkout.read("built").splitlines())
     said = checkout.checks("built-tests", "built", HOLDFAST_RUN=str(checkout.root / "run"))
     assert sorted(re.findall(r"test (\S+) \.\.\. ok", said)) == ["quick::small", *["small"] * 3]
+    # The inventory knows them by these ids.
+    assert {json.loads(one)["test"] for one in checkout.read("run/results").splitlines()} == {
+        "cluster quick::small",
+        "unit holdfast-machine small",
+        "unit holdfast-node small",
+        "unit holdfast-node::it small",
+    }
 
 
 def test_the_quick_tier_builds_each_executable_once_and_unit_tests_unoptimised(checkout):

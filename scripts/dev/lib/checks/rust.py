@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
-from checks import runs
+from checks import runs, source
 from checks.runs import Result
 
 _KINDS = {"holdfast-cluster-tests::cluster": "cluster", "holdfast-sim::sim": "sim"}
@@ -60,7 +60,8 @@ def _run_built(artifact: dict[str, Any]) -> int:
     tier = ["quick::"] if artifact["target"]["name"] == "cluster" else []
     crate = Path(artifact["manifest_path"]).parent
     print(f"Running {artifact['executable']}\n", end="", flush=True)
-    return _run([artifact["executable"], *tier], "rust", cwd=crate, may_be_empty=not tier)
+    kind = source.kind_of(Path(artifact["target"]["src_path"]))
+    return _run([artifact["executable"], *tier], kind, cwd=crate, may_be_empty=not tier)
 
 
 def _run(

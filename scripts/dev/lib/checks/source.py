@@ -56,6 +56,11 @@ def undeclared_modules() -> Iterator[str]:
             folder /= name
 
 
+def kind_of(file: Path) -> str:
+    """The start of the ids of the tests in a Rust file."""
+    return _place(file)[0]
+
+
 def _files(pattern: str, having: str) -> Iterator[tuple[Path, str]]:
     grep = ["git", "grep", "--no-index", "--exclude-standard", "-lE", having, "--", pattern]
     for file in map(Path, subprocess.check_output(grep, text=True).splitlines()):
