@@ -4,8 +4,8 @@
 use holdfast_machine::commits::{self, Action, Failed, Object, Step};
 use holdfast_machine::keyed::{self, CommitOutcome, FAILED_NAMED_MAX, Grant, Key, Outcome};
 use holdfast_machine::limits::{
-    COMMIT_BYTES_MAX, COMMIT_STEPS_MAX, DECODE_ITEMS_MAX, ENTRY_BYTES_MAX, FENCES_MAX,
-    LIFETIME_MS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX,
+    COMMIT_ADDS_MAX, COMMIT_BYTES_MAX, COMMIT_STEPS_MAX, DECODE_ITEMS_MAX, ENTRY_BYTES_MAX,
+    FENCES_MAX, LIFETIME_MS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use holdfast_machine::{
     Command, Entry, Field, Origin, Purpose, Refusal, Reply, Request, Response, fences,
@@ -53,7 +53,7 @@ fn keyed(grants: Vec<Grant>, commit: commits::Command) -> Request {
 
 fn run(cluster: &mut Cluster, commit: commits::Command) -> Result<Vec<Failed>, Refusal> {
     let reply = cluster.run(Command::Commit(commit))?;
-    let Reply::Commit(commits::Reply { failed }) = reply else { panic!("{reply:?}") };
+    let Reply::Commit(commits::Reply { failed, .. }) = reply else { panic!("{reply:?}") };
     Ok(failed)
 }
 
@@ -82,6 +82,25 @@ fn as_many_steps_and_bytes_as_there_may_be_and_one_more() {
     assert_eq!(run(&mut cluster, value(VALUE_BYTES_MAX)), Ok(vec![]));
     assert_eq!(cluster.state.header().revision, 3);
     cluster.is_sound();
+}
+
+#[test]
+fn as_many_adds_as_there_may_be_and_one_more() {
+    let mut cluster = Cluster::new();
+    let add = Action::Add { number: i64::MIN, expire_ms: Some(LIFETIME_MS_MAX) };
+    let adds = |count| commit((0..count).map(|nth| longest(nth, add.clone())));
+    assert_eq!(
+        run(&mut cluster, adds(COMMIT_ADDS_MAX + 1)),
+        too_large(Field::Adds, COMMIT_ADDS_MAX)
+    );
+    let request = keyed(vec![], adds(COMMIT_ADDS_MAX));
+    assert_eq!([keyed(vec![], commit([])).level(), request.level()], [7, 8]);
+    assert!(request.encode().is_ok_and(|bytes| bytes.len() <= request.encoded_len_hint()));
+    let (growth, before) = (cluster.state.growth(&request), cluster.state.bytes());
+    let reply = commits::Reply { failed: vec![], sums: vec![i64::MIN; COMMIT_ADDS_MAX] };
+    assert_eq!(cluster.run(Command::Commit(adds(COMMIT_ADDS_MAX))), Ok(Reply::Commit(reply)));
+    assert!(cluster.state.bytes() - before <= growth);
+    assert_eq!(cluster.state.growth(&request), 0, "an add that fails, or keeps the length");
 }
 
 #[test]
@@ -126,7 +145,8 @@ fn the_outcome_of_as_many_failures_as_there_may_be_can_be_stored() {
     assert!(failed.iter().copied().eq(expected), "{failed:?}");
 
     let worst = failed.iter().map(|it| Failed { mod_revision: u64::MAX, ..*it }).collect();
-    let reply = Reply::Fences(fences::Reply::Commit(commits::Reply { failed: worst }));
+    let reply =
+        Reply::Fences(fences::Reply::Commit(commits::Reply { failed: worst, sums: vec![] }));
     Response { revision: u64::MAX, outcome: Ok(reply) }.encode().expect("it can be stored");
 
     let (failed, total) = (failed[..FAILED_NAMED_MAX].to_vec(), COMMIT_STEPS_MAX as u64);

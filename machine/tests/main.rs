@@ -7,6 +7,7 @@ mod fence_limits;
 mod lifetime_limits;
 mod lock_limits;
 mod predecessors;
+mod prefix_limits;
 mod released;
 mod removal;
 mod replay;

@@ -35,11 +35,15 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     let wrong = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let unknown = (error.kind() == ErrorKind::InvalidSubcommand)
         .then(|| wrong(ContextKind::InvalidSubcommand));
+    let has_ttl =
+        words.iter().any(|word| word.to_string_lossy().split('=').next() == Some("--ttl"));
     let (command, topic) = intended(&root, words, unknown.as_deref());
     let tips: Vec<String> = if let Some(word) = &unknown {
         elsewhere(&root, command, word).or_else(|| similar(command, error)).into_iter().collect()
     } else if let flag @ ("--json" | "--jsonl") = wrong(ContextKind::InvalidArg).as_str() {
         vec![format!("did you mean: -o {}", &flag[2..])]
+    } else if has_ttl && is_about_ttl(error) && has_flag(command, "expire") {
+        vec!["a value's lifetime is given with --expire, as in --expire 30d".to_owned()]
     } else {
         text.lines()
             .filter_map(|line| Some(line.trim().strip_prefix("tip: ")?.to_owned()))
@@ -81,6 +85,16 @@ fn similar(command: &Command, error: &clap::Error) -> Option<String> {
     };
     let name = names.iter().rfind(|name| offers(command, name))?;
     Some(format!("a similar subcommand exists: '{name}'"))
+}
+
+/// Whether the error is about `--ttl`. `state create` has that flag, but only together with `--exclusive`.
+fn is_about_ttl(error: &clap::Error) -> bool {
+    let wrong = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    wrong == "--ttl" || wrong.contains("--exclusive")
+}
+
+fn has_flag(command: &Command, name: &str) -> bool {
+    command.get_arguments().any(|argument| argument.get_long() == Some(name))
 }
 
 fn offers(command: &Command, word: &str) -> bool {
@@ -144,6 +158,20 @@ mod tests {
             assert!(said.contains(&format!("has this name: holdfast {verb}")), "{said}");
         }
         assert!(!said("holdfast local sideways").contains("top-level"));
+    }
+
+    #[test]
+    fn a_ttl_on_a_value_points_to_expire() {
+        for verb in ["set", "create", "add", "append"] {
+            for flag in ["--ttl 30d", "--ttl=30d"] {
+                let said = said(&format!("holdfast state {verb} o k 1 {flag}"));
+                assert!(
+                    said.contains("cause: a value's lifetime is given with --expire"),
+                    "{said}"
+                );
+            }
+        }
+        assert!(!said("holdfast state get o k --ttl 30d").contains("--expire"));
     }
 
     #[test]

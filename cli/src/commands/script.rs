@@ -1,4 +1,4 @@
-//! Parses the script of `holdfast stm txn` and `holdfast state txn`. Each step is one `expect`, `put` or `del`.
+//! Parses the script of `holdfast stm txn` and `holdfast state txn`. Each step is one `expect`, `put`, `add` or `del`.
 
 use crate::files::Input;
 use crate::output::{Code, Failure, Outcome};
@@ -12,6 +12,8 @@ const QUOTED_MAX: usize = 200;
 pub(super) struct Grammar<K> {
     /// The help of each error.
     pub(super) steps: &'static str,
+    /// Whether `add` is a verb.
+    pub(super) has_add: bool,
     /// What an `expect` compares.
     pub(super) number: &'static str,
     /// Parses what follows the verb. Also returns the remaining text.
@@ -23,6 +25,8 @@ pub(super) enum Action<'a> {
     Expect(u64),
     /// All text behind the key, unchecked.
     Put(&'a str),
+    /// All text behind the key, unchecked.
+    Add(&'a str),
     Delete,
 }
 
@@ -74,11 +78,16 @@ impl<K> Grammar<K> {
                 self.bad_step(&format!("a {} is a number, or absent", self.number), number)
             })?),
             ("put" | "set", value) => Action::Put(value),
+            ("add", number) if self.has_add => Action::Add(number),
             ("del" | "rm" | "delete" | "remove", "") => Action::Delete,
             ("del" | "rm" | "delete" | "remove", more) => {
                 return Err(self.bad_step("nothing comes behind the key", more));
             }
-            (verb, _) => return Err(self.bad_step("a step is expect, put or del", verb)),
+            (verb, _) => {
+                let verbs =
+                    if self.has_add { "expect, put, add or del" } else { "expect, put or del" };
+                return Err(self.bad_step(&format!("a step is {verbs}"), verb));
+            }
         };
         Ok((key, action))
     }

@@ -8,6 +8,7 @@ use std::any::Any;
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::Reason;
+use holdfast_proto::v1::state_step::Step;
 use tonic::Code;
 
 use super::call::{self, NO_CONTEXT, Run};
@@ -22,10 +23,20 @@ use crate::base::{Deadline, Error};
 
 /// The first level at which every node takes all fields in the plain methods, and not only in those of `Strict`.
 pub(super) const PLAIN_METHODS: u32 = 8;
+/// The first level at which a commit can add to a value, or keep its lifetime.
+const ADDS: u32 = 8;
+/// The first level with deletes by prefix.
+const PREFIX_DELETES: u32 = 8;
 
 /// The feature level that a request needs; 0 if any supported cluster understands it.
-pub(super) fn needed(_request: &dyn Any) -> u32 {
-    0
+pub(super) fn needed(request: &dyn Any) -> u32 {
+    let keeps_lifetime =
+        |it: &proto::StateStep| matches!(it.step, Some(Step::Add(_) | Step::PutKeepingLifetime(_)));
+    match request.downcast_ref::<proto::CommitStateRequest>() {
+        Some(commit) if commit.steps.iter().any(keeps_lifetime) => ADDS,
+        _ if request.is::<proto::DeleteStatePrefixRequest>() => PREFIX_DELETES,
+        _ => 0,
+    }
 }
 
 /// Returns the id of the client's cluster once that has told `level` or a higher one. Asks if it has not yet.

@@ -12,6 +12,7 @@ mod other_cluster;
 mod outcomes;
 mod persistence;
 mod pipeline;
+mod prefixes;
 #[path = "../../../cluster-tests/src/scale.rs"]
 #[expect(dead_code, unreachable_pub, reason = "shared with the cluster tests")]
 #[expect(clippy::print_stdout, clippy::unwrap_used, reason = "the same")]

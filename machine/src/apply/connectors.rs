@@ -167,8 +167,10 @@ impl Command {
             Command::Keyed(command) => match &command.write {
                 keyed::Write::Value(value)
                 | keyed::Write::Claimed { value, .. }
-                | keyed::Write::Expiring { value, .. } => Some(&value.namespace),
+                | keyed::Write::Expiring { value, .. }
+                | keyed::Write::Keeping { value, .. } => Some(&value.namespace),
                 keyed::Write::Commit(keyed) => Some(&keyed.commit.namespace),
+                keyed::Write::Prefix(prefix) => Some(&prefix.namespace),
                 keyed::Write::Lock(lock) => {
                     matches!(lock.write, keyed::LockWrite::Take { .. }).then_some(&lock.namespace)
                 }

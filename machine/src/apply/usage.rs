@@ -67,9 +67,11 @@ impl State {
             return match &command.write {
                 keyed::Write::Lock(lock) => Some((Purpose::Locks, lock.namespace.as_str())),
                 keyed::Write::Commit(keyed) => self.purpose_of_commit(&keyed.commit),
+                keyed::Write::Prefix(_) => None,
                 keyed::Write::Value(value)
                 | keyed::Write::Claimed { value, .. }
-                | keyed::Write::Expiring { value, .. } => coordinates(&value.class_name)
+                | keyed::Write::Expiring { value, .. }
+                | keyed::Write::Keeping { value, .. } => coordinates(&value.class_name)
                     .then_some((Purpose::Coordination, value.namespace.as_str())),
             };
         }
@@ -86,7 +88,7 @@ impl State {
             | values::Command::Expiring { namespace, object, .. } => {
                 object_coordinates(self.view(), namespace, *object)
             }
-            values::Command::Delete { .. } => false,
+            values::Command::Delete { .. } | values::Command::DeletePrefix { .. } => false,
         };
         is_coordination.then_some((Purpose::Coordination, command.namespace()))
     }

@@ -19,6 +19,9 @@ pub const LIFETIME_MS_MAX: u64 = 3653 * 86_400_000;
 pub const VALUES_EXPIRED_PER_TICK_MAX: u64 = 512;
 /// The same for an entry with requests, whose callers wait for it. Each lifetime that the entry adds allows two more.
 pub const VALUES_EXPIRED_PER_ENTRY_MAX: u64 = 32;
+/// Number of rows after which one step of a delete by prefix stops. A step then takes a few milliseconds. A value's
+/// lifetime counts as a row, and so does each [`REMOVED_ROW_BYTES`] of its name and content.
+pub const PREFIX_ROWS_PER_STEP_MAX: u64 = 2048;
 
 /// Shortest lease, in milliseconds. A shorter lease could lapse because of one lost packet.
 pub const LEASE_TTL_MS_MIN: u64 = 500;
@@ -147,6 +150,8 @@ pub const CONFLICTS_NAMED_MAX: usize = 256;
 
 /// Maximum number of steps in a commit of values. A reply can name all of them, and stays below `OUTCOME_BYTES_MAX`.
 pub const COMMIT_STEPS_MAX: usize = 256;
+/// Maximum number of adds in a commit of values. Their sums are stored for retries, outside the quota.
+pub const COMMIT_ADDS_MAX: usize = 8;
 /// Maximum total size of the names and values in the steps of a commit, in bytes (8 MiB). With its fences and numeric
 /// fields, a commit of this size still fits in an entry.
 pub const COMMIT_BYTES_MAX: usize = 8 << 20;

@@ -38,6 +38,8 @@ pub enum Plant {
     OnlyFirstCompared,
     /// A commit of several values makes only its first write.
     HalfCommitted,
+    /// An add in a commit counts twice.
+    AddedTwice,
     /// A lock admits one more holder than it has slots.
     OneSlotMore,
     /// A lock that has one free unit accepts a holder of any weight.

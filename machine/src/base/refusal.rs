@@ -305,6 +305,13 @@ refusals! {
     #[error("token {token} no longer holds lock {lock}; acquire it again")]
     GrantEnded { nth: u64, lock: String, token: u64, lost: bool }
         => LOCK_LOST, FailedPrecondition, Outcome;
+    /// The step at index `nth` of a commit adds to a value that is not a 64-bit integer.
+    #[error("steps[{nth}] adds to a value that is not a whole number of 64 bits")]
+    StepNotANumber { nth: u64 } => NOT_A_NUMBER, FailedPrecondition, Outcome;
+    /// The add at index `nth` of a commit would overflow an `i64`.
+    #[error("steps[{nth}] adds {added} to {number}, which exceeds the range of 64-bit numbers")]
+    StepTooLarge { nth: u64, number: i64, added: i64 }
+        => NUMBER_TOO_LARGE, FailedPrecondition, Outcome;
 }
 
 /// What a refusal of one attempt implies for other attempts of the same write, whose answers may have been lost.
@@ -420,6 +427,12 @@ pub enum Field {
     Steps,
     /// The name of an object in such a step.
     ObjectName,
+    /// How many steps of such a commit add to a value.
+    Adds,
+    /// The beginning of the names to delete.
+    Prefix,
+    /// The name after which a delete by prefix goes on.
+    AfterName,
 }
 
 impl Field {
@@ -468,6 +481,9 @@ impl Field {
             Field::ExpireMs => "expire_ms",
             Field::Steps => "steps",
             Field::ObjectName => "object_name",
+            Field::Adds => "adds",
+            Field::Prefix => "prefix",
+            Field::AfterName => "after_name",
         }
     }
 }

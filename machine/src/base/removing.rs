@@ -33,7 +33,8 @@ pub(crate) fn all(view: View<'_>) -> impl Iterator<Item = Result<(String, i64), 
     REMOVING.scan_all(view).map(|row| row.map(|(key, ())| key))
 }
 
-/// The key that a session's pending removal or commit of values touches. No answer without a log entry may overtake it.
+/// The key that a session's pending removal, delete by prefix or commit of values touches. No answer without a log
+/// entry may overtake it.
 pub(crate) fn pending_key(session: u64) -> Vec<u8> {
     REMOVING.key(("", session.cast_signed()))
 }

@@ -91,6 +91,9 @@ fn fields_of_refusals_keep_their_numbers() {
         Field::ExpireMs,
         Field::Steps,
         Field::ObjectName,
+        Field::Adds,
+        Field::Prefix,
+        Field::AfterName,
     ];
     for (number, field) in fields.into_iter().enumerate() {
         let response = Response { revision: 1, outcome: Err(Refusal::NameEmpty { field }) };

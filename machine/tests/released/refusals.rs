@@ -71,6 +71,8 @@ fn all() -> Vec<Refusal> {
         Refusal::BeingRemoved { what: "a".to_owned() },
         Refusal::ClaimEnded { nth: 2, changesource: 6, token: 5 },
         Refusal::GrantEnded { nth: 2, lock: "l".to_owned(), token: 5, lost: true },
+        Refusal::StepNotANumber { nth: 2 },
+        Refusal::StepTooLarge { nth: 2, number: 6, added: -5 },
     ]
 }
 
@@ -134,6 +136,8 @@ fn stored_bytes_never_change() {
         "010101350161",
         "01010136020c05",
         "0101013702016c0501",
+        "0101013802",
+        "01010139020c09",
     ];
     for (refusal, expected) in all().into_iter().zip(expected) {
         let response = Response { revision: 1, outcome: Err(refusal) };
@@ -149,6 +153,8 @@ fn reasons_are_told_apart() {
     let mut all = all();
     // A list of fences is refused with the same reasons as a single fence.
     all.retain(|it| !matches!(it, Refusal::ClaimEnded { .. } | Refusal::GrantEnded { .. }));
+    // So is an add in a commit as an add alone.
+    all.retain(|it| !matches!(it, Refusal::StepNotANumber { .. } | Refusal::StepTooLarge { .. }));
     let mut reasons: Vec<_> = all.iter().map(Refusal::reason).collect();
     reasons.sort_unstable();
     reasons.dedup();

@@ -308,7 +308,15 @@ impl Generator {
         let kind = if self.random.one_in(6) { "created" } else { "key" };
         let (object, name) = (self.id(), self.name(kind, 3));
         let (value, fence) = (self.value(), self.fence());
-        match self.random.below(12) {
+        match self.random.below(13) {
+            12 => {
+                let prefix = if self.random.one_in(3) { name } else { kind.to_owned() };
+                let up_to_revision = if self.random.one_in(2) { self.revision() } else { 0 };
+                let after_name =
+                    if self.random.one_in(4) { self.name(kind, 3) } else { String::new() };
+                let step = values::prefix::Step { prefix, up_to_revision, after_name };
+                values::Command::DeletePrefix { namespace, object, step }
+            }
             0 | 1 => {
                 let (name, class_name) = (self.name("object", 2), self.name("class", 2));
                 values::Command::GetObjectId { namespace, name, class_name }

@@ -6,7 +6,7 @@ use holdfast_machine::{
 };
 
 /// All kinds of answers that generated histories can produce.
-pub(crate) const ALL: [&str; 101] = [
+pub(crate) const ALL: [&str; 104] = [
     "opened",
     "kept",
     "closed",
@@ -21,6 +21,8 @@ pub(crate) const ALL: [&str; 101] = [
     "not deleted",
     "added",
     "appended",
+    "prefix deleted",
+    "nothing has the prefix",
     "master id",
     "changed",
     "not changed",
@@ -64,6 +66,7 @@ pub(crate) const ALL: [&str; 101] = [
     "conflicts",
     "values committed",
     "expectation failed",
+    "added in a commit",
     "SESSION_REQUIRED",
     "SESSION_EXPIRED",
     "STALE_SEQ",
@@ -132,6 +135,8 @@ pub(crate) fn kind(response: &Response) -> &'static str {
             values::Reply::Deleted(true) => "deleted",
             values::Reply::Deleted(false) => "not deleted",
             values::Reply::Edited { sum, .. } => sum.map_or("appended", |_| "added"),
+            values::Reply::PrefixDeleted(it) if it.deleted == 0 => "nothing has the prefix",
+            values::Reply::PrefixDeleted(_) => "prefix deleted",
         },
         Ok(Reply::Masters(reply)) => of_masters(reply),
         Ok(Reply::ChangeSources(reply)) => match reply {
@@ -169,6 +174,7 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Stm(stm::Reply::Committed)) => "committed",
         Ok(Reply::Stm(stm::Reply::Conflict { total: 1, .. })) => "conflict",
         Ok(Reply::Stm(stm::Reply::Conflict { .. })) => "conflicts",
+        Ok(Reply::Commit(reply)) if !reply.sums.is_empty() => "added in a commit",
         Ok(Reply::Commit(reply)) if reply.failed.is_empty() => "values committed",
         Ok(Reply::Commit(_)) => "expectation failed",
         Ok(Reply::Objects(reply)) => of_objects(reply),

@@ -350,6 +350,10 @@ impl Model {
                 assert_eq!(*deleted, self.delete(&(namespace.clone(), *object, name.clone())));
             }
             (
+                values::Command::DeletePrefix { namespace, object, step },
+                values::Reply::PrefixDeleted(found),
+            ) => self.check_prefix((namespace, *object), step, found, write.1),
+            (
                 values::Command::Edit { namespace, object, name, edit, .. },
                 values::Reply::Edited { mod_revision, length, sum: found },
             ) => {

@@ -1,7 +1,8 @@
 //! The script command `txn STEP…`, which commits steps on values.
 //!
-//! A step is `expect/OBJECT/KEY/REVISION`, `put/OBJECT/KEY/VALUE[/LIFETIME_MS]` or `del/OBJECT/KEY`. OBJECT is a name,
-//! whose class is `c`, or an id. `keyed KEY txn STEP…` takes the options `under=LOCK/TOKEN` and `claim=NAME/TOKEN`.
+//! A step is `expect/OBJECT/KEY/REVISION`, `put/OBJECT/KEY/VALUE[/LIFETIME_MS]` or `del/OBJECT/KEY`. `add` and `keep`
+//! have the form of `put`, and keep the lifetime. OBJECT is a name, whose class is `c`, or an id.
+//! `keyed KEY txn STEP…` takes the options `under=LOCK/TOKEN` and `claim=NAME/TOKEN`.
 
 use holdfast_machine::commits::{Action, Command, Object, Step};
 use holdfast_machine::keyed::{Commit, Grant};
@@ -16,6 +17,10 @@ pub(super) fn command(args: &Args, first: usize) -> Result<Command> {
 }
 
 pub(super) fn keyed(args: &Args) -> Result<Commit> {
+    Ok(Commit { grants: grants(args)?, commit: command(args, 2)? })
+}
+
+pub(super) fn grants(args: &Args) -> Result<Vec<Grant>> {
     let mut grants = Vec::new();
     let kinds: [(_, fn(_, _) -> _); 2] = [("under", Grant::Lock), ("claim", Grant::Claim)];
     for (option, grant) in kinds {
@@ -23,17 +28,18 @@ pub(super) fn keyed(args: &Args) -> Result<Commit> {
             grants.push(grant(name.to_owned(), token.parse()?));
         }
     }
-    Ok(Commit { grants, commit: command(args, 2)? })
+    Ok(grants)
 }
 
 fn step(word: &str) -> Result<Step> {
     let parts: Vec<_> = word.split('/').collect();
+    let expire_ms = parts.get(4).map(|ms| ms.parse()).transpose()?;
+    let bytes = |value| expand(value, 1).into_bytes().into();
     let action = match parts[..] {
         ["expect", _, _, revision] => Action::Expect(revision.parse()?),
-        ["put", _, _, value, ref lifetime @ ..] => Action::Put {
-            value: expand(value, 1).into_bytes().into(),
-            expire_ms: lifetime.first().map(|ms| ms.parse()).transpose()?,
-        },
+        ["put", _, _, value, ..] => Action::Put { value: bytes(value), expire_ms },
+        ["keep", _, _, value, ..] => Action::PutKeeping { value: bytes(value), expire_ms },
+        ["add", _, _, number, ..] => Action::Add { number: number.parse()?, expire_ms },
         ["del", _, _] => Action::Delete,
         _ => return Err(format!("a commit has no step {word}").into()),
     };

@@ -4,7 +4,8 @@
 //! key for a different request. `owner=N` is the id of the caller's credential. The verbs are:
 //!
 //! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5`, `under=LOCK/TOKEN`,
-//!   `claim=NAME/TOKEN` and `expire=MS`
+//!   `claim=NAME/TOKEN`, and `expire=MS` or `keep=true`
+//! - `delete_prefix OBJECT PREFIX`, with the option `under` or `claim`
 //! - `txn STEP…`, as in `commits.rs`
 //! - `take LOCK TTL`, with the options `waits=true` and `slots=2`
 //! - `renew LOCK LEASE`, with the option `ttl=N`
@@ -34,6 +35,7 @@ pub(super) fn command(args: &Args) -> Result<Command> {
                 None => None,
             };
             match (args.number("expire")?, claim) {
+                (_, claim) if args.flag("keep")?.is_some() => Write::Keeping { claim, value },
                 (Some(expire_ms), claim) => Write::Expiring { expire_ms, claim, value },
                 (None, Some((changesource, token))) => {
                     Write::Claimed { changesource, token, value }
@@ -42,6 +44,14 @@ pub(super) fn command(args: &Args) -> Result<Command> {
             }
         }
         "txn" => Write::Commit(super::commits::keyed(args)?),
+        "delete_prefix" => Write::Prefix(keyed::Prefix {
+            namespace: args.namespace(),
+            object: args.at(2)?.to_owned(),
+            class_name: "c".to_owned(),
+            grant: super::commits::grants(args)?.pop(),
+            prefix: args.at(3)?.to_owned(),
+            after_name: String::new(),
+        }),
         verb => Write::Lock(lock(args, verb)?),
     };
     Ok(Command::Keyed(keyed::Command { key, owner: args.number("owner")?, write }))

@@ -110,7 +110,7 @@ fn unlisted(name: &str, args: &Args, session: u64) -> Result<Command> {
         "close" => Command::Session(sessions::Command::Close {
             session: args.number("session")?.unwrap_or(session),
         }),
-        "object" | "set" | "create" | "delete" | "add" | "append" => {
+        "object" | "set" | "create" | "delete" | "delete_prefix" | "add" | "append" => {
             Command::State(object_state(name, args)?)
         }
         "raise" => Command::Level(level::Command::Raise {
@@ -266,6 +266,12 @@ fn plain_state(name: &str, args: &Args) -> Result<values::Command> {
     let (object, key, fence) = (args.parse(0)?, args.text(1)?, args.fence()?);
     if name == "delete" {
         return Ok(C::Delete { namespace, object, name: key, fence });
+    }
+    if name == "delete_prefix" {
+        let up_to_revision = args.number("up_to")?.unwrap_or(0);
+        let after_name = args.key("after").unwrap_or_default().to_owned();
+        let step = values::prefix::Step { prefix: key, up_to_revision, after_name };
+        return Ok(C::DeletePrefix { namespace, object, step });
     }
     if name == "add" {
         let edit = Edit::Add(args.parse(2)?);

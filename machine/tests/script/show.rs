@@ -87,6 +87,7 @@ pub(super) fn response(response: &Response) -> String {
         }
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
         Ok(Reply::Moves(reply)) => format!("{reply:?}"),
+        Ok(Reply::Commit(reply)) if !reply.sums.is_empty() => format!("Added {:?}", reply.sums),
         Ok(Reply::Commit(reply)) if reply.failed.is_empty() => "Committed".to_owned(),
         Ok(Reply::Commit(reply)) => format!("{:?}", reply.failed),
         Ok(Reply::Removal(reply)) => format!("{reply:?}"),
@@ -121,6 +122,7 @@ fn state_reply(reply: &values::Reply) -> String {
         values::Reply::ObjectId(_) | values::Reply::Deleted(_) | values::Reply::Edited { .. } => {
             format!("{reply:?}")
         }
+        values::Reply::PrefixDeleted(progress) => format!("{progress:?}"),
         values::Reply::Written { written, mod_revision, found, value } => format!(
             "Written {{ written: {written}, mod_revision: {mod_revision}, found: {found}, value: {} }}",
             value_or_none(value)

@@ -81,7 +81,8 @@ rules! { r:
     LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest
         => read(&r.namespace);
 
-    SetStateRequest, DeleteStateRequest, EditStateRequest, CommitStateRequest, AskToCreateRequest,
+    SetStateRequest, DeleteStateRequest, DeleteStatePrefixRequest,
+    EditStateRequest, CommitStateRequest, AskToCreateRequest,
     FindMasterIdRequest, OpenLeaseRequest, OpenLockLeaseRequest, FindChangeSourceIdRequest,
     SetGroupRequest, LeaseIdsRequest, SaveObjectsRequest, OpenUploadRequest, RemoveObjectsRequest
         => session_write(&r.namespace, r.context);

@@ -73,6 +73,7 @@ ASK_TO_CREATE = Call("State", "AskToCreate", state_pb2.AskToCreateRequest, state
 KEEP_CREATING = Call("State", "KeepCreating", state_pb2.KeepCreatingRequest, state_pb2.KeepCreatingResponse)
 ABANDON_CREATING = Call("State", "AbandonCreating", state_pb2.AbandonCreatingRequest, state_pb2.AbandonCreatingResponse)
 DELETE_STATE = Call("State", "DeleteState", state_pb2.DeleteStateRequest, state_pb2.DeleteStateResponse)
+DELETE_STATE_PREFIX = Call("State", "DeleteStatePrefix", state_pb2.DeleteStatePrefixRequest, state_pb2.DeleteStatePrefixResponse)
 EDIT_STATE = Call("State", "EditState", state_pb2.EditStateRequest, state_pb2.EditStateResponse)
 COMMIT_STATE = Call("State", "CommitState", state_pb2.CommitStateRequest, state_pb2.CommitStateResponse)
 LIST_OBJECTS = Call("State", "ListObjects", state_pb2.ListObjectsRequest, state_pb2.ListObjectsResponse, by_itself=True)

@@ -151,16 +151,18 @@ class CreateStateRequest(_message.Message):
     def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ..., value: _Optional[bytes] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ..., token: _Optional[int] = ..., expire_ms: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class CreateStateResponse(_message.Message):
-    __slots__ = ("header", "created", "value", "mod_revision")
+    __slots__ = ("header", "created", "value", "mod_revision", "is_gone")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CREATED_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_GONE_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     created: bool
     value: bytes
     mod_revision: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., created: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ...) -> None: ...
+    is_gone: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., created: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., is_gone: bool = ...) -> None: ...
 
 class AskToCreateRequest(_message.Message):
     __slots__ = ("context", "namespace", "object_id", "name", "ttl_ms", "wait_ms")
@@ -294,6 +296,38 @@ class DeleteStateResponse(_message.Message):
     mod_revision: int
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., deleted: bool = ..., is_mismatch: bool = ..., mod_revision: _Optional[int] = ...) -> None: ...
 
+class DeleteStatePrefixRequest(_message.Message):
+    __slots__ = ("context", "namespace", "object_id", "prefix", "up_to_revision", "after_name", "fences")
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    OBJECT_ID_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    UP_TO_REVISION_FIELD_NUMBER: _ClassVar[int]
+    AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
+    FENCES_FIELD_NUMBER: _ClassVar[int]
+    context: _common_pb2.WriteContext
+    namespace: str
+    object_id: int
+    prefix: str
+    up_to_revision: int
+    after_name: str
+    fences: _containers.RepeatedCompositeFieldContainer[_common_pb2.Fence]
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., prefix: _Optional[str] = ..., up_to_revision: _Optional[int] = ..., after_name: _Optional[str] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
+
+class DeleteStatePrefixResponse(_message.Message):
+    __slots__ = ("header", "deleted", "more", "up_to_revision", "after_name")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    UP_TO_REVISION_FIELD_NUMBER: _ClassVar[int]
+    AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    deleted: int
+    more: bool
+    up_to_revision: int
+    after_name: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., deleted: _Optional[int] = ..., more: bool = ..., up_to_revision: _Optional[int] = ..., after_name: _Optional[str] = ...) -> None: ...
+
 class EditStateRequest(_message.Message):
     __slots__ = ("context", "namespace", "object_id", "name", "add", "append", "fence", "expire_ms", "fences")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -341,13 +375,15 @@ class CommitStateRequest(_message.Message):
     def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StateStep, _Mapping[str, _Any]]]] = ..., fences: _Optional[_Iterable[_Union[_common_pb2.Fence, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class StateStep(_message.Message):
-    __slots__ = ("object_name", "class_name", "name", "expect_revision", "put", "delete", "expire_ms")
+    __slots__ = ("object_name", "class_name", "name", "expect_revision", "put", "delete", "add", "put_keeping_lifetime", "expire_ms")
     OBJECT_NAME_FIELD_NUMBER: _ClassVar[int]
     CLASS_NAME_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    PUT_KEEPING_LIFETIME_FIELD_NUMBER: _ClassVar[int]
     EXPIRE_MS_FIELD_NUMBER: _ClassVar[int]
     object_name: str
     class_name: str
@@ -355,18 +391,22 @@ class StateStep(_message.Message):
     expect_revision: int
     put: bytes
     delete: bool
+    add: int
+    put_keeping_lifetime: bytes
     expire_ms: int
-    def __init__(self, object_name: _Optional[str] = ..., class_name: _Optional[str] = ..., name: _Optional[str] = ..., expect_revision: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., expire_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, object_name: _Optional[str] = ..., class_name: _Optional[str] = ..., name: _Optional[str] = ..., expect_revision: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., put_keeping_lifetime: _Optional[bytes] = ..., expire_ms: _Optional[int] = ...) -> None: ...
 
 class CommitStateResponse(_message.Message):
-    __slots__ = ("header", "committed", "failed")
+    __slots__ = ("header", "committed", "failed", "sums")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
+    SUMS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     committed: bool
     failed: _containers.RepeatedCompositeFieldContainer[FailedExpectation]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., committed: bool = ..., failed: _Optional[_Iterable[_Union[FailedExpectation, _Mapping[str, _Any]]]] = ...) -> None: ...
+    sums: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., committed: bool = ..., failed: _Optional[_Iterable[_Union[FailedExpectation, _Mapping[str, _Any]]]] = ..., sums: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class FailedExpectation(_message.Message):
     __slots__ = ("nth", "mod_revision")

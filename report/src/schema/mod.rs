@@ -36,6 +36,8 @@ pub const OBJECTS: &str = "holdfast.objects/v1";
 pub const STATE: &str = "holdfast.state/v1";
 /// The answer [`state::Object::deleted`].
 pub const STATE_DEL: &str = "holdfast.state.del/v1";
+/// The outcome of a delete by prefix.
+pub const STATE_DEL_PREFIX: &str = "holdfast.state.del-prefix/v1";
 /// A [`state::Batch`].
 pub const STATE_FOLLOW: &str = "holdfast.state.follow/v1";
 /// The answer [`state::Object::set`].

@@ -47,6 +47,15 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// The outcome of a commit that was written. Only one with adds has the member `sums`.
+pub fn committed(sums: &[i64]) -> Value {
+    let mut outcome = json!({ "committed": true });
+    if !sums.is_empty() {
+        outcome["sums"] = sums.iter().map(number).collect();
+    }
+    outcome
+}
+
 impl Object<'_> {
     /// The object in a list of objects.
     pub fn listed(&self, id: i64) -> Value {
@@ -89,6 +98,11 @@ impl Object<'_> {
     /// The outcome of a deletion.
     pub fn deleted(&self, key: &str) -> Value {
         json!({ "object": self.joined(), "key": key, "deleted": true })
+    }
+
+    /// The outcome of a delete by prefix.
+    pub fn deleted_prefix(&self, prefix: &str, deleted: u64) -> Value {
+        json!({ "object": self.joined(), "prefix": prefix, "deleted": number(deleted) })
     }
 
     /// An expectation that failed. `step` is its position from 0, and `mod_revision` is 0 for an absent value.

@@ -217,6 +217,7 @@ def lifetimes_and_commits(cluster: Cluster) -> None:
                     {"op": "expect", **first, "mod_revision": None},
                     {"op": "put", **first, "value": value(VALUE_BYTES)},
                     {"op": "put", **second, "value": value(VALUE_BYTES)},
+                    {"op": "add", "object": "train", "key": "count", "value": 1},
                 ]
                 body = json.dumps({"steps": steps})
                 request(connection, "POST", "/v1/state/commit?timeout=1m", body=body)
@@ -228,6 +229,8 @@ def lifetimes_and_commits(cluster: Cluster) -> None:
     for number in range(50):
         cluster.run(f"state set train set-{number} 1 --expire 1h")
         cluster.run(f"state txn 'expect train txn-{number} absent' 'put train txn-{number} 1'")
+    for prefix in "0123":
+        cluster.run(f"state del train --prefix {prefix}")
 
 
 def large_import(cluster: Cluster) -> None:

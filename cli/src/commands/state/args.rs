@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::exclusive::ExclusiveArgs;
-use super::limits::parse_lifetime;
+use super::limits::{Expire, parse_expire, parse_lifetime};
 use super::value::Newline;
 use crate::cluster::{CallArgs, ReadArgs};
 use crate::commands::fence::FenceArgs;
@@ -46,9 +46,10 @@ pub(crate) enum StateVerb {
         /// Write only if the value has this revision; 0 means that it must not exist
         #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
-        /// Delete the value after this time, such as 10s or 30d; without this flag, it stays even if it had a lifetime
-        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
-        expire: Option<Duration>,
+        /// Delete the value after this time, such as 10s or 30d; keep leaves its lifetime as it is, and without this
+        /// flag, the value loses it
+        #[arg(long, value_name = "DURATION", value_parser = parse_expire)]
+        expire: Option<Expire>,
         #[command(flatten)]
         fence: FenceArgs,
         /// Store any bytes, without checking that they are JSON
@@ -111,20 +112,25 @@ pub(crate) enum StateVerb {
         #[command(flatten)]
         fence: FenceArgs,
     },
-    /// Delete a value; exit 1 if it does not exist or --if-revision does not match
+    /// Delete a value, or all with a prefix; exit 1 if the value does not exist or --if-revision does not match
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Del {
         /// The state object, as name or class/name
         object: ObjectName,
         /// Key within the state object
-        key: String,
+        #[arg(required_unless_present = "prefix")]
+        key: Option<String>,
+        /// Delete all keys with this prefix, in steps, and print their number; keys that get a new value meanwhile stay
+        #[arg(long, conflicts_with_all = ["key", "if_revision"], allow_hyphen_values = true)]
+        #[arg(value_parser = parse_prefix)]
+        prefix: Option<String>,
         /// Delete only if the value has this revision
         #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
         #[command(flatten)]
         fence: FenceArgs,
     },
-    /// Compare, write and delete several values in one commit; exit 1 if an expectation fails
+    /// Compare, write, add to and delete several values in one commit; exit 1 if an expectation fails
     #[command(after_help = TXN_HELP)]
     Txn {
         /// The steps, one per argument; if omitted or -, reads one step per line from stdin
@@ -221,15 +227,24 @@ pub(crate) struct SourceArgs {
     pub(crate) from_backup: Option<PathBuf>,
 }
 
+/// An empty prefix is most likely an unset variable.
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    let help = "an empty prefix is refused; to delete all values, run holdfast state drop";
+    if text.is_empty() { Err(help) } else { Ok(text.to_owned()) }
+}
+
 const TXN_HELP: &str = "\
 Steps:
   expect OBJECT KEY REVISION         the value must have this revision
   expect OBJECT KEY absent           the value must not exist
   put OBJECT KEY JSON                write the value, and create a missing object
   put OBJECT KEY JSON --expire 30d   the same, with a lifetime
+  put OBJECT KEY JSON --expire keep  the same, and the value keeps its lifetime
+  add OBJECT KEY [NUMBER]            add to an integer, by default 1, and print the sum
+  add OBJECT KEY 1 --expire 1m       the same; a new value gets this lifetime
   del OBJECT KEY                     delete the value, if it exists
 
-A commit has 1 to 256 steps. Its expectations see the state before it. Quote an object or a key that has blanks. \
+A commit has 1 to 256 steps, and at most 8 adds. Its expectations see the state before it. Quote an object or a key that has blanks. \
 Empty lines and lines that begin with # are ignored. Example:
   holdfast state txn \"expect jobs todo/7 412\" \"del jobs todo/7\" 'put jobs done/7 \"ok\"'";
 

@@ -17,7 +17,7 @@ use holdfast_client::{Error, Reason, Row, Written};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::limits::{LIFETIME_MIN, Line};
+use super::limits::{Expire, LIFETIME_MIN, Line};
 use super::source::{Source, is_being_removed};
 use super::transfer::{self, damaged, mistyped};
 use super::{lasting, old_ids};
@@ -326,7 +326,10 @@ impl Plan {
             for (key, wanted) in values.iter_mut().filter(|(_, wanted)| wanted.action.is_some()) {
                 wait_until_fewer(WRITES_MAX, &mut writes, connection).await?;
                 let (state, key, line) = (connection.client.state(), key.clone(), wanted.line);
-                let state = lasting(state, wanted.remaining.map(|time| time.max(LIFETIME_MIN)));
+                let state = lasting(
+                    state,
+                    wanted.remaining.map(|time| Expire::After(time.max(LIFETIME_MIN))),
+                );
                 let bytes = std::mem::take(&mut wanted.bytes);
                 writes.spawn(async move { (line, state.set(id, &key, bytes).await) });
             }

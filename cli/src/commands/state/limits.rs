@@ -16,8 +16,23 @@ pub(super) const LIFETIME_MIN: Duration = Duration::from_secs(1);
 /// Ten years with their leap days.
 const LIFETIME_MAX: Duration = Duration::from_hours(3_653 * 24);
 
-/// Parses the value of `--expire`.
+/// What `--expire` does to the lifetime of a value that is overwritten.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expire {
+    After(Duration),
+    Keep,
+}
+
+/// Parses the `--expire` of a set or a put.
+pub(super) fn parse_expire(text: &str) -> Result<Expire, String> {
+    if text == "keep" { Ok(Expire::Keep) } else { parse_lifetime(text).map(Expire::After) }
+}
+
+/// Parses the `--expire` of a write that leaves an existing value's lifetime alone.
 pub(super) fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    if text == "keep" {
+        return Err("this write always keeps a lifetime; leave the flag out".to_owned());
+    }
     let lifetime = parse_duration(text)?;
     let is_allowed = (LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime);
     is_allowed.then_some(lifetime).ok_or_else(|| "a lifetime is 1s to 3653d (ten years)".to_owned())

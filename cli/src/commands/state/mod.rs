@@ -13,7 +13,6 @@ mod txn;
 pub(super) mod value;
 
 use std::path::Path;
-use std::time::Duration;
 
 use holdfast_client::{Created, State, Written};
 use holdfast_report::schema;
@@ -26,6 +25,7 @@ use crate::output::long_list::LongList;
 use crate::output::{Code, Exit, Failure, Outcome, Output, bytes_json, bytes_text, with_schema};
 use crate::words::{ObjectName, millis};
 use exclusive::{Exclusive, ExclusiveArgs};
+use limits::Expire;
 use source::Source;
 use value::{Newline, read_unchecked, read_value, shown};
 
@@ -37,7 +37,7 @@ struct ObjectKey<'a> {
     object: &'a ObjectName,
     key: &'a str,
     fence: &'a FenceArgs,
-    expire: Option<Duration>,
+    expire: Option<Expire>,
     output: Output,
 }
 
@@ -77,7 +77,7 @@ async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit
 async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) -> Outcome<Exit> {
     let verb = &args.verb;
     let key_of =
-        |object, key, fence, &expire| ObjectKey { connection, object, key, fence, expire, output };
+        |object, key, fence, expire| ObjectKey { connection, object, key, fence, expire, output };
     match verb {
         StateVerb::Get { from, .. }
         | StateVerb::List { from, .. }
@@ -86,20 +86,24 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
         }
         StateVerb::Set { object, key, value, if_revision, expire, fence, raw, newline } => {
             let value = read_value(value, *raw, *newline)?;
-            key_of(object, key, fence, expire).set(value, *if_revision).await
+            key_of(object, key, fence, *expire).set(value, *if_revision).await
         }
         StateVerb::Create { object, key, value, exclusive, expire, fence, raw, newline } => {
-            let key = key_of(object, key, fence, expire);
+            let key = key_of(object, key, fence, expire.map(Expire::After));
             key.create(value.as_deref(), exclusive, *raw, *newline).await
         }
         StateVerb::Add { object, key, number, expire, fence } => {
-            key_of(object, key, fence, expire).add(*number).await
+            key_of(object, key, fence, expire.map(Expire::After)).add(*number).await
         }
         StateVerb::Append { object, key, text, expire, fence, newline } => {
-            key_of(object, key, fence, expire).append(read_unchecked(text, false, *newline)?).await
+            let key = key_of(object, key, fence, expire.map(Expire::After));
+            key.append(read_unchecked(text, false, *newline)?).await
         }
-        StateVerb::Del { object, key, if_revision, fence } => {
-            key_of(object, key, fence, &None).delete(*if_revision).await
+        StateVerb::Del { object, key: Some(key), if_revision, fence, .. } => {
+            key_of(object, key, fence, None).delete(*if_revision).await
+        }
+        StateVerb::Del { object, key: None, prefix, fence, .. } => {
+            key_of(object, prefix.as_deref().unwrap_or_default(), fence, None).delete_prefix().await
         }
         StateVerb::Txn { steps, fence } => txn::run(connection, fence, steps, output).await,
         StateVerb::Follow { object, after } => {
@@ -235,6 +239,18 @@ impl ObjectKey<'_> {
         Ok(Exit::Done)
     }
 
+    /// Deletes all keys that begin with this one.
+    async fn delete_prefix(&self) -> Outcome<Exit> {
+        let state = self.fence.state(self.connection).await?;
+        let id = Source::cluster(self.connection, false).existing(self.object).await?;
+        let deleted = self.connection.call(state.delete_prefix(id, self.key)).await?;
+        let text = format!("deleted  {deleted} {}", if deleted == 1 { "key" } else { "keys" });
+        let json = shared(self.object).deleted_prefix(self.key, deleted);
+        self.output.answer_verbatim(text, || with_schema(schema::STATE_DEL_PREFIX, json));
+        self.output.note(&format!("in namespace {}", self.connection.client.namespace()));
+        Ok(Exit::Done)
+    }
+
     /// Returns the API of object state with the fence and the lifetime, and the id of the object. Creates a missing
     /// object.
     async fn writable(&self) -> Outcome<(State, i64)> {
@@ -253,9 +269,13 @@ impl ObjectKey<'_> {
     }
 }
 
-/// Returns a view of `state` whose writes have this lifetime, if there is one.
-fn lasting(state: State, lifetime: Option<Duration>) -> State {
-    lifetime.map(|lifetime| state.with_expire(lifetime)).unwrap_or(state)
+/// Returns a view of `state` whose writes treat lifetimes in this way.
+fn lasting(state: State, expire: Option<Expire>) -> State {
+    match expire {
+        Some(Expire::After(lifetime)) => state.with_expire(lifetime),
+        Some(Expire::Keep) => state.with_expire_kept(),
+        None => state,
+    }
 }
 
 fn absent(object: &ObjectName, key: &str) -> Failure {

@@ -9,6 +9,7 @@ use crate::output::Outcome;
 
 const GRAMMAR: Grammar<Key> = Grammar {
     steps: "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY",
+    has_add: false,
     number: "version",
     split_key: |text| split_key(text).map_err(bad_key),
 };
@@ -25,6 +26,7 @@ pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
     Ok(steps.into_iter().fold(Plan::new(), |plan, (key, action)| match action {
         Action::Expect(version) => plan.expect_version(key, version),
         Action::Put(value) => plan.put(key, Content::new(Codec::Json, value.as_bytes())),
+        Action::Add(_) => unreachable!("the grammar has no add"),
         Action::Delete => plan.delete(key),
     }))
 }

@@ -1,4 +1,4 @@
-//! A commit compares, writes and deletes several values at one revision, or does nothing.
+//! A commit compares, writes, adds to and deletes several values at one revision, or does nothing.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ const COMMIT_BYTES_MAX: usize = 8 << 20;
 pub struct Step {
     wire: proto::StateStep,
     expire: Option<Duration>,
+    keeps_lifetime: bool,
 }
 
 /// The result of [`State::commit`].
@@ -35,6 +36,8 @@ pub struct Committed {
     pub revision: u64,
     /// The expectations that did not hold, in the order of the steps.
     pub failed: Vec<FailedExpectation>,
+    /// The new number of each [add](Step::add), in the order of the steps; empty unless `committed`.
+    pub sums: Vec<i64>,
 }
 
 /// An expectation of a commit that did not hold.
@@ -71,16 +74,30 @@ impl Step {
         Step::new(object, key, Action::Put(bytes.into()))
     }
 
+    /// Adds to an integer as [`State::add`] does, and creates a missing object. [`Committed::sums`] has the result.
+    #[must_use]
+    pub fn add(object: (&str, &str), key: &str, number: i64) -> Step {
+        Step::new(object, key, Action::Add(number))
+    }
+
     /// Deletes a value, if it exists.
     #[must_use]
     pub fn delete(object: (&str, &str), key: &str) -> Step {
         Step::new(object, key, Action::Delete(true))
     }
 
-    /// Gives the value of a put a [lifetime](State::with_expire). The cluster refuses one on any other step.
+    /// Gives the value of a put a [lifetime](State::with_expire), or the value that an add creates. The cluster refuses
+    /// one on any other step.
     #[must_use]
     pub fn with_expire(self, lifetime: Duration) -> Step {
         Step { expire: Some(lifetime), ..self }
+    }
+
+    /// Makes a put leave the lifetime of an existing value as it is; see [`State::with_expire_kept`]. Other steps
+    /// change no lifetime anyway.
+    #[must_use]
+    pub fn with_expire_kept(self) -> Step {
+        Step { keeps_lifetime: true, ..self }
     }
 
     fn new((name, class_name): (&str, &str), key: &str, action: Action) -> Step {
@@ -91,13 +108,13 @@ impl Step {
             step: Some(action),
             expire_ms: 0,
         };
-        Step { wire, expire: None }
+        Step { wire, expire: None, keeps_lifetime: false }
     }
 }
 
 impl State {
-    /// Applies all steps at one revision if all expectations hold, and otherwise none. A commit has up to 256 steps
-    /// and 8 MiB, on any objects of the namespace. [`State::follow`] delivers an object's part as one batch.
+    /// Applies all steps at one revision if all expectations hold, and otherwise none. A commit has up to 256 steps,
+    /// eight adds and 8 MiB, on any objects of the namespace. [`State::follow`] delivers an object's part as one batch.
     ///
     /// Expectations see the state before the commit. A failed one is not an error: check [`Committed::committed`]. A
     /// put of an equal value keeps the value's revision.
@@ -105,7 +122,8 @@ impl State {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `VALUE_TOO_LARGE` for a value above 1 MiB, as
     /// `TRANSACTION_TOO_LARGE` beyond the other limits, as `DUPLICATE_KEY` if a key is expected twice or written twice,
-    /// and as `UPGRADE_PENDING` until all nodes support commits.
+    /// as `NOT_A_NUMBER` or `NUMBER_TOO_LARGE` if an add fails (the field `nth` has its index), and as
+    /// `UPGRADE_PENDING` until all nodes support adds and kept lifetimes.
     pub async fn commit(&self, steps: impl IntoIterator<Item = Step>) -> Result<Committed, Error> {
         let request = proto::CommitStateRequest {
             context: None,
@@ -122,6 +140,7 @@ impl State {
             committed: response.committed,
             revision: response.header.as_ref().map_or(0, |header| header.revision),
             failed: failed.collect(),
+            sums: response.sums,
         })
     }
 
@@ -130,12 +149,18 @@ impl State {
         steps: impl IntoIterator<Item = Step>,
     ) -> Result<Vec<proto::StateStep>, Error> {
         let (mut all, mut actual) = (Vec::new(), 0);
-        for Step { mut wire, mut expire } in steps {
+        for Step { mut wire, mut expire, keeps_lifetime } in steps {
             actual += wire.object_name.len() + wire.class_name.len() + wire.name.len();
-            if let Some(Action::Put(bytes)) = &wire.step {
+            let keeps_lifetime = keeps_lifetime || (self.keeps_lifetime && expire.is_none());
+            if let Some(Action::Put(_) | Action::Add(_)) = wire.step {
+                expire = expire.or(self.expire);
+            }
+            if let Some(Action::Put(bytes)) = &mut wire.step {
                 check_size(bytes)?;
                 actual += bytes.len();
-                expire = expire.or(self.expire);
+                if keeps_lifetime {
+                    wire.step = Some(Action::PutKeepingLifetime(std::mem::take(bytes)));
+                }
             }
             wire.expire_ms = expire_ms(expire)?;
             all.push(wire);

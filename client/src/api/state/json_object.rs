@@ -91,6 +91,12 @@ impl JsonObject {
         JsonObject { state: self.state.with_expire(lifetime), ..self.clone() }
     }
 
+    /// Returns a view whose writes leave lifetimes as they are; see [`State::with_expire_kept`].
+    #[must_use]
+    pub fn with_expire_kept(&self) -> JsonObject {
+        JsonObject { state: self.state.with_expire_kept(), ..self.clone() }
+    }
+
     /// Returns a value, or `None` if the key or the object does not exist. Null is a value: read it as an `Option`.
     ///
     /// # Errors
@@ -206,6 +212,26 @@ impl JsonObject {
     /// The errors of [`State::delete_if`].
     pub async fn delete_if(&self, key: &str, if_revision: u64) -> Result<Deleted, Error> {
         self.delete_with(key, Some(if_revision)).await
+    }
+
+    /// Deletes the values whose keys begin with `prefix`, and returns their number; see [`State::delete_prefix`]. An
+    /// object that does not exist has none.
+    ///
+    /// # Errors
+    /// The other errors of [`State::delete_prefix`].
+    pub async fn delete_prefix(&self, prefix: &str) -> Result<u64, Error> {
+        if prefix.is_empty() {
+            let message = "prefix is empty; it needs 1 to 1,024 bytes".to_owned();
+            let fields = [("field", "prefix")];
+            return Err(Error::refused(Reason::NameEmpty, Code::InvalidArgument, message, &fields));
+        }
+        let begin = |state: State, object| async move {
+            state.begin_delete(object, prefix).await.map(Some)
+        };
+        match self.if_present(begin).await.map_err(Error::before_sending)? {
+            Some((id, first)) => self.view(&id).finish_delete(id.object, prefix, first).await,
+            None => Ok(0),
+        }
     }
 
     async fn delete_with(&self, key: &str, if_revision: Option<u64>) -> Result<Deleted, Error> {

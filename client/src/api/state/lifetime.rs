@@ -18,14 +18,21 @@ impl State {
     ///
     /// - [`State::set`], [`State::set_if`] and the puts of [`State::commit`] replace a value's lifetime. Without this
     ///   view, they remove it. Setting an equal value renews it, keeps its revision, and wakes no watcher.
-    /// - [`State::create`], [`State::update`], [`State::add`] and [`State::append`] apply the lifetime only if they
-    ///   create the value. An existing value keeps its own, also without this view.
+    /// - [`State::create`], [`State::update`], [`State::add`], [`State::append`] and the adds of a commit apply the
+    ///   lifetime only if they create the value. An existing value keeps its own, also without this view.
     ///
     /// The writes are refused as `OUT_OF_BOUNDS` for any other duration, and as `UPGRADE_PENDING` until all nodes
     /// support lifetimes.
     #[must_use]
     pub fn with_expire(&self, lifetime: Duration) -> State {
         State { expire: Some(lifetime), ..self.clone() }
+    }
+
+    /// Returns a view whose [`State::set`], [`State::set_if`] and puts leave the lifetime of an existing value as it
+    /// is. A new value gets the lifetime of [`State::with_expire`], or none. That includes a value that has just expired.
+    #[must_use]
+    pub fn with_expire_kept(&self) -> State {
+        State { keeps_lifetime: true, ..self.clone() }
     }
 
     /// This view's lifetime, as a request has it.

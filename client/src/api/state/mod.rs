@@ -12,6 +12,7 @@ mod finite;
 pub(super) mod json_object;
 mod lifetime;
 pub(super) mod listing;
+mod prefix;
 pub(super) mod transfer;
 pub(super) mod turn_end;
 
@@ -40,6 +41,7 @@ pub struct State {
     pub(crate) client: Client,
     pub(crate) turn_end: TurnEnd,
     pub(crate) expire: Option<Duration>,
+    pub(crate) keeps_lifetime: bool,
 }
 
 /// A value and the revision that wrote it.
@@ -113,7 +115,12 @@ impl Client {
     /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
-        State { client: self.clone(), turn_end: TurnEnd::default(), expire: None }
+        State {
+            client: self.clone(),
+            turn_end: TurnEnd::default(),
+            expire: None,
+            keeps_lifetime: false,
+        }
     }
 }
 
@@ -427,6 +434,7 @@ impl State {
             value: bytes,
             if_revision,
             expire_ms: self.expire_ms()?,
+            keep_lifetime: self.keeps_lifetime,
             ..Default::default()
         })
     }
@@ -461,7 +469,7 @@ impl State {
             ..Default::default()
         };
         loop {
-            let proto::CreateStateResponse { header, created, value, mod_revision } =
+            let proto::CreateStateResponse { header, created, value, mod_revision, is_gone } =
                 self.client.write(request.clone()).await?;
             let revision = header.map_or(0, |header| header.revision);
             if created {
@@ -470,7 +478,10 @@ impl State {
             if !value.is_empty() {
                 return Ok(Created { created, value, mod_revision, revision });
             }
-            // A node reads a large winner again for its answer, and sends no bytes if that has expired meanwhile.
+            if is_gone {
+                continue;
+            }
+            // Either the winner is empty, or it is gone and a node of 0.13.0 has answered, which does not say so.
             let reader = State { client: self.client.with_linearizable_reads(), ..self.clone() };
             if let Some(found) = reader.get(object, name).await.map_err(Error::before_sending)? {
                 return Ok(Created::lost_to(found));

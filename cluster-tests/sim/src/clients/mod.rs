@@ -1,6 +1,7 @@
 //! Simulated clients that behave like the client library. They use sessions, and resend a write with the same seq until
 //! it is answered or times out.
 
+pub(crate) mod counters;
 mod creators;
 mod exclusive;
 mod expiring;
@@ -97,6 +98,7 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
         shared.start(50 + number, random, exclusive::create);
         shared.start(55 + number, random, expiring::write);
         shared.start(65 + number, random, movers::move_items);
+        shared.start(75 + number, random, counters::count);
         shared.start(REMOVERS_FROM + number, random, removers::remove);
         // With the deliberate bug `RevisionPerEntry`, two uploads could get the same id. A node would then fail and end
         // the simulation before another check could detect the bug. So start no upload clients in that case.

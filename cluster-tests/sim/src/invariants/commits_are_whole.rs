@@ -24,6 +24,10 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let (mut broken, mut winners) = (Vec::new(), BTreeMap::new());
     for call in &history.calls {
         let Command::Commit(commit) = &call.command else { continue };
+        // `adds_count_once` checks the commits that move nothing.
+        if expected(&commit.steps).is_empty() {
+            continue;
+        }
         let (who, writes) = (format!("the commit of c{}", call.client), writes(&commit.steps));
         let at = match &call.answer {
             Answer::Reply { revision, reply: Reply::Commit(reply) } if reply.failed.is_empty() => {
@@ -87,7 +91,7 @@ fn writes(steps: &[Step]) -> Writes<'_> {
         let value = match &step.action {
             Action::Put { value, .. } => Some(&**value),
             Action::Delete => None,
-            Action::Expect(_) => return None,
+            Action::Expect(_) | Action::Add { .. } | Action::PutKeeping { .. } => return None,
         };
         Some((shelf.as_str(), step.name.as_str(), value))
     });
@@ -98,7 +102,7 @@ fn writes(steps: &[Step]) -> Writes<'_> {
 fn expected(steps: &[Step]) -> Vec<(&str, u64)> {
     let expected = steps.iter().filter_map(|step| match step.action {
         Action::Expect(revision) => Some((step.name.as_str(), revision)),
-        Action::Put { .. } | Action::Delete => None,
+        _ => None,
     });
     expected.collect()
 }

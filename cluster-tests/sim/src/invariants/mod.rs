@@ -5,6 +5,7 @@
 //! nodes. The invariant returns the violations that it finds.
 
 mod acknowledged_writes_survive;
+mod adds_count_once;
 mod commits_are_whole;
 mod committed_by_a_majority;
 mod connected_majority_serves;
@@ -23,6 +24,7 @@ mod nodes_stay_up;
 mod one_creator_at_a_time;
 mod one_leader_a_term;
 mod one_value_per_create;
+mod prefixes_are_deleted;
 mod progress_after_heal;
 mod reads_are_fresh;
 mod ready_nodes_serve;
@@ -78,6 +80,7 @@ macro_rules! invariants {
 
 invariants![
     acknowledged_writes_survive,
+    adds_count_once,
     commits_are_whole,
     committed_by_a_majority,
     connected_majority_serves,
@@ -96,6 +99,7 @@ invariants![
     one_creator_at_a_time,
     one_leader_a_term,
     one_value_per_create,
+    prefixes_are_deleted,
     progress_after_heal,
     reads_are_fresh,
     ready_nodes_serve,

@@ -17,9 +17,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use messages::{
-    Compare, Event, LeaseGrantRequest, LeaseGrantResponse, LockRequest, LockResponse, Nothing, Op,
-    PutRequest, RangeRequest, RangeResponse, StatusResponse, TxnRequest, TxnResponse,
-    UnlockRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, Event, LeaseGrantRequest, LeaseGrantResponse,
+    LockRequest, LockResponse, Nothing, Op, PutRequest, RangeRequest, RangeResponse,
+    StatusResponse, TxnRequest, TxnResponse, UnlockRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -231,6 +232,14 @@ impl Client {
         let request = TxnRequest { success, ..TxnRequest::default() };
         let _: Nothing = self.unary("/etcdserverpb.KV/Txn", request).await?;
         Ok(())
+    }
+
+    /// Deletes the keys with this prefix in one call, and returns their number.
+    pub(crate) async fn delete_prefix(&mut self, prefix: &str) -> anyhow::Result<u64> {
+        let request = DeleteRangeRequest { key: prefix.into(), range_end: end_of(prefix) };
+        let answer: DeleteRangeResponse =
+            self.unary("/etcdserverpb.KV/DeleteRange", request).await?;
+        Ok(answer.deleted)
     }
 
     /// Tries the nodes in turn until one acknowledges the put.

@@ -1,4 +1,4 @@
-//! Large states: loading them in batches, overwriting them, restarting with them, and copying them to a new node.
+//! Large states: loading them in batches, overwriting and deleting them, restarting with them, and copying them to a new node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,10 +8,10 @@ use anyhow::ensure;
 use holdfast_cluster_tests::{HANG, cpu_time};
 use tokio::task::JoinSet;
 
-use crate::figure::{Figure, Unit, mebibytes, millis};
+use crate::figure::{Figure, Unit, mebibytes, median, millis};
 use crate::idle::memory;
 use crate::rates::{self, Clients, Workload};
-use crate::system::{BATCH_KEYS, Caller, NODES, System, key, value};
+use crate::system::{BATCH_KEYS, Caller, KEY_PREFIX, NODES, System, key, value};
 
 pub(crate) const MILLION: u64 = 1_000_000;
 /// The other client's pause between its writes.
@@ -73,6 +73,21 @@ pub(crate) async fn updates(
         figures.push(Unit::PerSecond.figure(name, rate.per_second));
     }
     Ok(figures)
+}
+
+/// Loads `keys` keys, and measures how long it takes to delete them by their prefix. Repeats a small delete.
+pub(crate) async fn delete(system: &System, keys: u64) -> anyhow::Result<Vec<Figure>> {
+    let (mut caller, mut times) = (system.caller(system.leader().await?), Vec::new());
+    caller.put("other", value(1, 0)).await?;
+    for _ in 0..(2 * BATCH_KEYS).div_ceil(keys) {
+        fill(system, keys, (1, BATCH_KEYS)).await?;
+        tokio::time::sleep(if keys > BATCH_KEYS { SETTLE } else { PAUSE }).await;
+        let began = Instant::now();
+        let deleted = caller.delete_prefix(KEY_PREFIX).await?;
+        times.push(millis(began.elapsed()));
+        ensure!(deleted == keys, "{deleted} of {keys} keys were deleted");
+    }
+    Ok(vec![Unit::Millis.figure("time", median(times))])
 }
 
 /// Kills and starts all nodes, and measures the time until a write succeeds, and their memory.

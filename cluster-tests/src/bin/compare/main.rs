@@ -43,6 +43,8 @@ enum Kind {
     Consumers,
     /// A consumer over HTTP starts on this many keys.
     FirstStart(u64),
+    /// Deletes this many keys by their prefix.
+    Delete(u64),
     Idle,
     Frozen,
     /// The failover of a script master.
@@ -70,7 +72,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 39] = [
+const ROWS: [Row; 41] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
@@ -105,6 +107,8 @@ const ROWS: [Row; 39] = [
     ("get-busy", "get during writes", Kind::BusyGet(Clients::sharing(64))),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
     ("add", "add to one number", Kind::Rate(Workload::Add, Clients::apart(64))),
+    ("delete", "delete of 100 keys by prefix", Kind::Delete(100)),
+    ("delete", "delete of 100,000 keys by prefix", Kind::Delete(MILLION / 10)),
     ("load", "load of a million keys", Kind::Load),
     ("keys", "100,000 keys", Kind::Keys(MILLION / 10)),
     ("keys", "a million keys", Kind::Keys(MILLION)),
@@ -154,7 +158,9 @@ async fn main() -> anyhow::Result<()> {
             }
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
-            Kind::Updates(_) | Kind::Restart | Kind::Master(_) => title.to_owned(),
+            Kind::Updates(_) | Kind::Restart | Kind::Master(_) | Kind::Delete(_) => {
+                title.to_owned()
+            }
             Kind::CatchUp | Kind::Consumers | Kind::FirstStart(_) => title.to_owned(),
         };
         eprintln!("bench: {title}");
@@ -292,6 +298,7 @@ async fn measure(
         Kind::Load => load::million(system).await,
         Kind::Keys(keys) => load::parallel(system, keys).await,
         Kind::Updates(keys) => load::updates(system, keys, round, duration).await,
+        Kind::Delete(keys) => load::delete(system, keys).await,
         Kind::Restart => load::restart(system).await,
         Kind::Join => load::join(system).await,
         Kind::Overwrites => load::overwrites(system).await,

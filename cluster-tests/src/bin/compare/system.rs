@@ -15,6 +15,8 @@ use crate::fenced;
 pub(crate) const NODES: usize = 3;
 /// The keys in one call of a bulk load: the most that Holdfast imports at once.
 pub(crate) const BATCH_KEYS: u64 = 1_000;
+/// The beginning of every loaded key.
+pub(crate) const KEY_PREFIX: &str = "key ";
 const VALUE_BYTES: usize = 200;
 /// The name and the class of Holdfast's object.
 const OBJECT: (&str, &str) = ("beside", "bench");
@@ -51,7 +53,7 @@ pub(crate) fn value(client: u64, number: u64) -> Vec<u8> {
 
 /// The name of a loaded key.
 pub(crate) fn key(number: u64) -> String {
-    format!("key {number:07}")
+    format!("{KEY_PREFIX}{number:07}")
 }
 
 impl System {
@@ -260,6 +262,16 @@ impl Caller {
                 Ok(client.state().import(rows.collect()).await.map(drop)?)
             }
             Caller::Etcd(client) => client.put_all(keys).await,
+        }
+    }
+
+    /// Returns the number of deleted keys.
+    pub(crate) async fn delete_prefix(&mut self, prefix: &str) -> anyhow::Result<u64> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                Ok(client.state().delete_prefix(*object, prefix).await?)
+            }
+            Caller::Etcd(client) => client.delete_prefix(prefix).await,
         }
     }
 

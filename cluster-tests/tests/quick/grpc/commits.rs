@@ -1,9 +1,9 @@
-//! `CommitState`, a conditional delete and a list with a prefix, through the generated client.
+//! `CommitState`, a conditional delete, a lost create and a list with a prefix, through the generated client.
 // guarantee: state-commits, bounded-resources
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, connect};
-use holdfast_machine::limits::{COMMIT_BYTES_MAX, COMMIT_STEPS_MAX};
+use holdfast_machine::limits::{COMMIT_BYTES_MAX, COMMIT_STEPS_MAX, REPLY_VALUE_BYTES_MAX};
 use holdfast_proto::v1;
 use holdfast_proto::v1::state_step::Step::{self, Delete, ExpectRevision, Put};
 use holdfast_proto::v1::watch_client::WatchClient;
@@ -18,6 +18,7 @@ async fn a_follower_forwards_them_up_to_their_limits() -> anyhow::Result<()> {
     let channel = connect(&cluster.endpoint(cluster.follower().await?)).await?;
     let mut raw = Raw::on(channel.clone()).await?;
     bad_steps_are_refused(&mut raw).await.context("bad steps")?;
+    a_create_says_that_its_winner_is_gone(&mut raw, channel.clone()).await.context("create")?;
     the_largest_reaches_a_watcher_whole(&mut raw, channel).await.context("largest")?;
     a_delete_can_have_a_condition(&mut raw).await.context("delete")?;
     a_list_can_have_a_prefix(&mut raw).await.context("list")?;
@@ -112,6 +113,29 @@ async fn a_delete_can_have_a_condition(raw: &mut Raw) -> anyhow::Result<()> {
         let answer = state.delete_state(request(object_id, revision)).await?.into_inner();
         assert_eq!((answer.deleted, answer.is_mismatch, answer.mod_revision), expected);
     }
+    Ok(())
+}
+
+async fn a_create_says_that_its_winner_is_gone(
+    raw: &mut Raw,
+    channel: Channel,
+) -> anyhow::Result<()> {
+    let object_id = raw.object("created", "c").await?;
+    let mut other = Raw::on(channel).await?;
+    other.set(object_id, "k", &[7; REPLY_VALUE_BYTES_MAX + 1]).await?;
+    // A resent write has its outcome stored, so the node can be asked for that outcome once the winner has gone.
+    let context = raw.context().map(|it| v1::WriteContext { resent: true, ..it });
+    let create =
+        v1::CreateStateRequest { context, object_id, name: "k".to_owned(), ..Default::default() };
+    let mut lose = async || {
+        let answer = raw.state.create_state(create.clone()).await?.into_inner();
+        anyhow::Ok((answer.created, answer.value.len(), answer.is_gone))
+    };
+    assert_eq!(lose().await?, (false, REPLY_VALUE_BYTES_MAX + 1, false));
+    other.set(object_id, "k", b"").await?;
+    assert_eq!(lose().await?, (false, 0, false));
+    commit(&mut other, vec![step("created", "k", Delete(true))]).await?;
+    assert_eq!(lose().await?, (false, 0, true));
     Ok(())
 }
 

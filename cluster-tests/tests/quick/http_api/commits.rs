@@ -70,7 +70,31 @@ async fn it_writes_all_or_nothing_once_and_names_what_failed() -> anyhow::Result
         (Some(8), &json!(10))
     );
     assert_eq!(many["failed"][0]["mod_revision"], *revision);
+    it_adds_and_keeps_lifetimes(caller)?;
     cluster.finish().await
+}
+
+// guarantee: value-lifetimes
+fn it_adds_and_keeps_lifetimes(caller: &Caller) -> anyhow::Result<()> {
+    let add = |key, value: Value| json!({ "op": "add", "object": "n", "key": key, "value": value, "expire": "1h" });
+    let adds = json!({ "steps": [add("a", json!(2)), add("b", json!("-9007199254740993"))] });
+    for _ in 0..2 {
+        let answer = commit(caller, 200, &["Idempotency-Key: add"], &adds)?.json()?;
+        assert_eq!(answer["sums"], json!(["2", "-9007199254740993"]));
+    }
+    let keep = json!({ "op": "put", "object": "n", "key": "a", "value": 7, "expire": "keep" });
+    commit(caller, 200, &[], &json!({ "steps": [keep] }))?;
+    expect(caller, 200, "PUT /v1/state?object=n&key=b&expire=keep", &[], r#""text""#)?;
+    let failed = commit(caller, 409, &[], &adds)?;
+    ensure!(failed.refusal(409)? == "refused" && failed.body.contains("steps[1]"), "{failed:?}");
+    for (key, value) in [("a", "7"), ("b", r#""text""#)] {
+        let found = expect(caller, 200, &format!("GET /v1/state?object=n&key={key}"), &[], "")?;
+        ensure!(
+            found.body == value && found.header("holdfast-remaining-ms").is_some(),
+            "{found:?}"
+        );
+    }
+    Ok(())
 }
 
 // guarantee: fenced-locks
@@ -114,6 +138,10 @@ steps[1]: expect needs | {"op": "expect", "object": "o", "key": "k", "mod_revisi
 steps[1]: mod_revision cannot be | {"op": "expect", "object": "o", "key": "k", "mod_revision": ""}
 steps[1]: mod_revision cannot be | {"op": "expect", "object": "o", "key": "k", "mod_revision": -1}
 steps[1]: expire cannot be | {"op": "put", "object": "o", "key": "k", "value": 1, "expire": "999ms"}
+steps[1]: add needs value | {"op": "add", "object": "o", "key": "k"}
+steps[1]: value cannot be | {"op": "add", "object": "o", "key": "k", "value": 1.5}
+steps[1]: value cannot be | {"op": "add", "object": "o", "key": "k", "value": 9223372036854775808}
+steps[1]: expire cannot be | {"op": "add", "object": "o", "key": "k", "value": 1, "expire": "keep"}
 steps[1]: key is 0 bytes | {"op": "del", "object": "o", "key": ""}
 steps[1]: the name of the object is 0 | {"op": "del", "object": "c/", "key": "k"}
 steps 0 and 1 have the same key | {"op": "del", "object": "cli/o", "key": "first"}"#;
@@ -152,6 +180,9 @@ async fn bad_input_changes_nothing_and_the_limits_can_be_reached() -> anyhow::Re
         let steps = (0..count).map(|nth| put("o", &format!("{nth:03}"), "v".repeat(bytes - 9)));
         json!({ "steps": Vec::from_iter(steps) }).to_string()
     };
+    let adds =
+        (0..9).map(|nth| json!({ "op": "add", "object": "o", "key": nth.to_string(), "value": 1 }));
+    refuses(413, "9 adds", &json!({ "steps": Vec::from_iter(adds) }).to_string())?;
     refuses(413, "257 steps", &puts(257, 9))?;
     refuses(413, "value is 1,048,577 bytes", &puts(1, (1 << 20) + 8))?;
     refuses(413, "8,388,864 bytes", &puts(256, (32 << 10) + 1))?;

@@ -5,6 +5,7 @@ pub(crate) mod claims;
 mod commits;
 pub(crate) mod follow;
 mod lifetimes;
+mod prefix;
 pub(crate) mod roles;
 mod schemas;
 mod values;

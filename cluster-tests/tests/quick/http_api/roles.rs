@@ -18,7 +18,7 @@ enum May {
 
 /// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
 /// order. `FENCE` is a placeholder for the last fence.
-const REQUESTS: [(May, &str); 22] = [
+const REQUESTS: [(May, &str); 23] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
     (May::SeeCluster, "GET /v1/members"),
@@ -34,6 +34,7 @@ const REQUESTS: [(May, &str); 22] = [
     (May::Read, "GET /v1/state?object=o&key=k"),
     (May::Write, "DELETE /v1/state?object=o&key=k"),
     (May::Write, "PUT /v1/state?object=o&key=k"),
+    (May::Write, "DELETE /v1/state/keys?object=o&prefix=other"),
     (May::Write, "POST /v1/state/commit?"),
     (May::Write, "POST /v1/lock?name=own&ttl=1h"),
     (May::Write, "POST /v1/lock/renew?name=own&fence=FENCE"),

@@ -54,6 +54,11 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
         ("Items", "GET /v1/state/keys?object=o&timeout=1m", "state list o"),
         ("Objects", "GET /v1/state/objects?timeout=1m", "state list"),
         ("Deleted", "DELETE /v1/state?object=o&key=k&timeout=1m", "state del o other"),
+        (
+            "PrefixDeleted",
+            "DELETE /v1/state/keys?object=o&prefix=k&timeout=1m",
+            "state del o --prefix k",
+        ),
     ] {
         // On a busy machine, `status` leaves out what it cannot read in time.
         let is_whole = |it: &Value| command != "status" || it["buildbot"]["polls_complete"] == true;

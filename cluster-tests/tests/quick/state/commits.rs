@@ -1,4 +1,4 @@
-//! Commits over several values, conditional deletes and lists with a prefix, through the Rust client.
+//! Commits over several values, conditional deletes and lists and deletes with a prefix, through the Rust client.
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Reason, Row, Step};
@@ -80,8 +80,9 @@ async fn a_conditional_delete_spares_a_newer_value() -> anyhow::Result<()> {
     Ok(())
 }
 
+// guarantee: prefix-deletes
 #[tokio::test]
-async fn a_prefix_holds_on_every_page() -> anyhow::Result<()> {
+async fn a_prefix_holds_on_every_page_and_in_a_delete() -> anyhow::Result<()> {
     let state = Cluster::shared().await?.client().state();
     let object = state.get_object_id("jobs", "cli").await?;
     let row = |name: String| Row::Value { object, name, bytes: Vec::new() };
@@ -89,5 +90,15 @@ async fn a_prefix_holds_on_every_page() -> anyhow::Result<()> {
     state.import(["done/1", "todo/", "todo0"].map(|key| row(key.into())).into()).await?;
     let items = state.list_prefix(object, "todo/").await?;
     ensure!(items.len() == 1_001 && items.iter().all(|it| it.name.starts_with("todo/")));
+
+    let [jobs, missing] = ["jobs", "missing"].map(|name| state.object(name, "cli"));
+    assert_eq!(
+        [jobs.delete_prefix("todo/").await?, missing.delete_prefix("todo/").await?],
+        [1_001, 0]
+    );
+    for refused in [state.delete_prefix(object, "").await, missing.delete_prefix("").await] {
+        assert_eq!(refused.map_err(|error| error.known_reason()), Err(Some(Reason::NameEmpty)));
+    }
+    assert_eq!(state.list(object).await?.len(), 2);
     Ok(())
 }

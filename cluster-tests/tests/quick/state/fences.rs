@@ -20,6 +20,7 @@ pub(crate) const COMMANDS: &[&str] = &[
     "state add o old",
     "state append o old 2",
     "state del o old",
+    "state del o --prefix ol",
     "state txn del_o_old",
     "stm put old 2",
     "stm del old",
@@ -32,15 +33,16 @@ pub(crate) const REQUESTS: &[&str] = &[
     "PUT /v1/state old",
     "PUT /v1/state new If-None-Match: *",
     "DELETE /v1/state old",
+    "DELETE /v1/state/keys ol",
     "POST /v1/state/commit old",
 ];
 const PATHS_EXEMPT: &[&str] = &["/v1/lock", "/v1/lock/renew", "/v1/claim", "/v1/claim/renew"];
 const STATE: &str = "set set_if create atomic_create create_exclusive update add append delete \
-    delete_if commit import set_fenced create_fenced add_fenced append_fenced delete_fenced";
+    delete_if delete_prefix commit import set_fenced create_fenced add_fenced append_fenced delete_fenced";
 const STORE: &str = "usevar using set set_values prepare delete transact transact_with";
 const METHODS_EXEMPT: &str = "get_object_id find_object_id get get_local get_many list list_page \
     list_prefix list_prefix_page list_objects list_objects_page follow export with_expire with_fence \
-    with_claim with_budget \
+    with_expire_kept with_claim with_budget \
     with_writes read read_local dump snapshot keys versions object";
 
 /// A grant of the change source or the lock `a:b`.
@@ -280,7 +282,8 @@ impl Site<'_> {
         let kind = if grant.is_claim { "changesource" } else { "lock" };
         let (token, namespace) = (grant.token, self.client.namespace());
         let query = format!("namespace={namespace}&{kind}=a:b&fence={token}&timeout=1m");
-        let value = format!("&object=o&key={key}");
+        let value =
+            format!("&object=o&{}={key}", if path.ends_with("keys") { "prefix" } else { "key" });
         let commit = format!(r#"{{"steps": [{{"op": "del", "object": "o", "key": "{key}"}}]}}"#);
         let (value, body) = match *method {
             "POST" => ("", &*commit),
@@ -318,6 +321,7 @@ impl Site<'_> {
                 let old = plain.get(id, "old").await?.context("no value")?;
                 view.delete_if(id, "old", old.mod_revision).await?;
             }
+            "delete_prefix" => _ = view.delete_prefix(id, "ol").await?,
             "commit" => {
                 _ = view.commit([holdfast_client::Step::delete(("o", "cli"), "old")]).await?
             }

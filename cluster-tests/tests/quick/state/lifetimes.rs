@@ -62,16 +62,22 @@ async fn json_and_commits_have_lifetimes_too() -> anyhow::Result<()> {
         Step::expect(at, "put", 0),
         Step::put(at, "put", &1)?,
         Step::put(at, "own", &1)?.with_expire(2 * HOUR),
+        Step::add(at, "sum", 3),
     ];
-    ensure!(state.with_expire(HOUR).commit(steps).await?.committed);
+    assert_eq!(state.with_expire(HOUR).commit(steps).await?.sums, [3]);
+    object.with_expire_kept().set("set", &2).await?;
+    let steps = [Step::put(at, "put", &2)?.with_expire_kept(), Step::add(at, "sum", 1)];
+    assert_eq!(state.with_expire(2 * HOUR).commit(steps).await?.sums, [4]);
+    ensure!(state.with_expire_kept().commit([Step::put(at, "own", &2)?]).await?.committed);
     for (key, value, left) in [
-        ("set", 1, 1),
+        ("set", 2, 1),
         ("create", 1, 1),
         ("atomic", 1, 1),
         ("add", 2, 1),
         ("update", 2, 1),
-        ("put", 1, 1),
-        ("own", 1, 2),
+        ("put", 2, 1),
+        ("own", 2, 2),
+        ("sum", 4, 1),
     ] {
         let item = object.get_item::<u8>(key).await?.context(key)?;
         assert_eq!((item.value, hours(item.remaining)), (value, Some(left)), "{key}");

@@ -20,7 +20,7 @@ const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource GetMove \
     ListContests ListRemovedObjects ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \
-    EditState CommitState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
+    DeleteStatePrefix EditState CommitState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \
     StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects \
     RemoveObject RemoveChangeSource RemoveMaster BeginMove AnswerMoves";

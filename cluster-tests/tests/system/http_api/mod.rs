@@ -10,6 +10,7 @@ mod crowd;
 mod faults;
 mod haproxy;
 mod http2;
+mod limiter;
 mod manual;
 mod many_masters;
 mod proxies;

@@ -2,6 +2,7 @@
 // guarantee: safe-removal, bounded-resources
 
 use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_client::{Client, Error, Row};
 use holdfast_cluster_tests::{
@@ -89,6 +90,43 @@ async fn a_large_namespace_is_removed_under_writers() -> anyhow::Result<()> {
     ensure!(cluster.status(leader).await?.header.term == term, "there was an election");
     // A small run has too few writes for a percentile.
     ensure!(!is_full() || removing.p99() <= 2 * loading.p99(), "{figure}");
+    cluster.finish().await
+}
+
+// guarantee: prefix-deletes
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_prefix_is_deleted_under_writers_and_spares_new_values() -> anyhow::Result<()> {
+    let count = scale(1_000_000, 5_000);
+    let options = Options { default_timers: is_full(), ..Options::default() };
+    let cluster = Cluster::start(3, options).await?;
+    let (client, leader) = (cluster.client(), cluster.leader().await?);
+    let term = cluster.status(leader).await?.header.term;
+    load(&client, count).await?;
+    let [deleter, writer] = [client, cluster.client()].map(|it| it.with_namespace(DOOMED).state());
+    let object = writer.get_object_id("large", "Load").await?;
+    writer.set(object, "other", "0").await?;
+
+    let (probe, began) = (Probe::start(&cluster, "delete").await?, Instant::now());
+    let delete =
+        async { anyhow::Ok((deleter.delete_prefix(object, "key-").await?, began.elapsed())) };
+    // The delete reaches these keys last.
+    let mut kept = Vec::from_iter((count - 20..count).map(|nth| format!("key-{nth:07}")));
+    let overwrite = async {
+        while writer.get(object, "key-0000000").await?.is_some() {}
+        try_join_all(kept.iter().map(|key| writer.set(object, key, "new"))).await?;
+        anyhow::Ok(())
+    };
+    let ((deleted, took), ()) = tokio::try_join!(delete, overwrite)?;
+    let (p99, spared) = (probe.stop().await?.p99(), count as u64 - deleted);
+    let figure = format!("{took:.1?}, {spared} spared, p99 of other writes {p99:.1?}");
+    report(&format!("{} values are deleted by their prefix", grouped(count)), &figure);
+
+    // In a small run, the delete may have passed a key before its new value has arrived.
+    ensure!((scale(20, 0)..=20).contains(&spared), "{figure}");
+    kept.push("other".to_owned());
+    assert_eq!(Vec::from_iter(writer.list(object).await?.into_iter().map(|it| it.name)), kept);
+    ensure!(cluster.status(leader).await?.header.term == term, "there was an election");
+    ensure!(!is_full() || p99 < millis(50), "{figure}");
     cluster.finish().await
 }
 

@@ -6,7 +6,7 @@ use crate::base::fault::Stop;
 use crate::base::limits::FENCES_MAX;
 use crate::base::operation::{Context, Operation as _};
 use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
-use crate::base::table::Txn;
+use crate::base::table::{Txn, View};
 use crate::connectors::commits::{self, Failed};
 use crate::connectors::ownership::{changesources, locks};
 
@@ -49,45 +49,61 @@ pub enum CommitOutcome {
         /// The position of that grant, from 0.
         nth: u32,
     },
+    /// Like `Committed`, for a commit with adds. Has their new numbers, in the order of the steps.
+    Added(Vec<i64>),
 }
 
-impl Commit {
+impl Grant {
     pub(super) fn validate(&self) -> Result<(), Refusal> {
-        check_bounds(Field::Fences, self.grants.len() as u64, 0..=FENCES_MAX)?;
-        self.grants.iter().try_for_each(|grant| match grant {
+        match self {
             Grant::Lock(name, _) => check_name(Field::Lock, name),
             Grant::Claim(name, _) => check_name(Field::Name, name),
-        })?;
-        self.commit.validate()
+        }
     }
 
     pub(super) fn text_bytes(&self) -> usize {
         /// An upper bound on the encoded size of a grant's tag, length and token, in bytes.
         const GRANT_BYTES: usize = 16;
-        let bytes =
-            |(Grant::Lock(name, _) | Grant::Claim(name, _)): &Grant| name.len() + GRANT_BYTES;
-        self.grants.iter().map(bytes).sum::<usize>() + self.commit.text_bytes()
+        let (Grant::Lock(name, _) | Grant::Claim(name, _)) = self;
+        name.len() + GRANT_BYTES
+    }
+
+    /// False for a claim that has ended. A lock that has ended is a refusal.
+    pub(super) fn holds(&self, view: View<'_>, namespace: &str) -> Result<bool, Stop> {
+        Ok(match self {
+            Grant::Lock(name, token) => {
+                locks::check(view, namespace, name, *token).map(|()| true)?
+            }
+            Grant::Claim(name, token) => changesources::is_held(view, namespace, name, *token)?,
+        })
+    }
+}
+
+impl Commit {
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
+        check_bounds(Field::Fences, self.grants.len() as u64, 0..=FENCES_MAX)?;
+        self.grants.iter().try_for_each(Grant::validate)?;
+        self.commit.validate()
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.grants.iter().map(Grant::text_bytes).sum::<usize>() + self.commit.text_bytes()
     }
 
     pub(super) fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<CommitOutcome, Stop> {
         let (view, namespace) = (txn.view(), &self.commit.namespace);
         for (nth, grant) in (0..).zip(&self.grants) {
-            match grant {
-                Grant::Lock(name, token) => locks::check(view, namespace, name, *token)?,
-                Grant::Claim(name, token) => {
-                    if !changesources::is_held(view, namespace, name, *token)? {
-                        return Ok(CommitOutcome::ClaimEnded { nth });
-                    }
-                }
+            if !grant.holds(view, namespace)? {
+                return Ok(CommitOutcome::ClaimEnded { nth });
             }
         }
-        let commits::Reply { mut failed } = self.commit.apply(txn, context)?;
+        let commits::Reply { mut failed, sums } = self.commit.apply(txn, context)?;
         let total = failed.len() as u64;
         failed.truncate(FAILED_NAMED_MAX);
-        Ok(if total == 0 {
-            CommitOutcome::Committed
-        } else {
-            CommitOutcome::Unmet { failed, total }
+        Ok(match total {
+            0 if sums.is_empty() => CommitOutcome::Committed,
+            0 => CommitOutcome::Added(sums),
+            _ => CommitOutcome::Unmet { failed, total },
         })
     }
 }

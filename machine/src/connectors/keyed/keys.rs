@@ -17,12 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use super::commit::CommitOutcome;
 use super::lock::LockOutcome;
+use super::prefix::PrefixOutcome;
 use super::value::ValueOutcome;
 use crate::base::fault::{Fault, Stop};
 use crate::base::limits::REQUESTS_PER_ENTRY_MAX;
 use crate::base::refusal::Refusal;
 use crate::base::table::{Described, Table, Txn, Value, View};
 use crate::connectors::trust;
+use crate::connectors::values::prefix::Progress;
 
 /// How long the result of a write is stored, in milliseconds (1 h). Clients stop retrying before this time is up.
 pub const KEY_KEPT_MS: u64 = 3_600_000;
@@ -74,12 +76,15 @@ pub enum Outcome {
     Lock(LockOutcome),
     /// The outcome of a commit of several values.
     Commit(CommitOutcome),
+    /// The outcome of a delete by prefix, up to its latest step.
+    Prefix(PrefixOutcome),
 }
 
 /// The revision of a write, and its outcome or refusal.
 pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
 
-/// The record of the last write that used a key. Only the same sender's next write replaces this record.
+/// The record of the last write that used a key. Only the same sender's next write replaces this record, or the next
+/// step of a delete by prefix.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     key: Key,
@@ -91,6 +96,16 @@ struct Record {
 impl Value for Record {
     const VERSION: u8 = 1;
     type At<'a> = Record;
+}
+
+impl Record {
+    /// The progress of a delete by prefix that needs more steps.
+    fn unfinished(&self) -> Option<&Progress> {
+        let Ok(Outcome::Prefix(PrefixOutcome::Progress(progress))) = &self.stored.1 else {
+            return None;
+        };
+        progress.more.then_some(progress)
+    }
 }
 
 fn outcome_key(key: Key, owner: Option<u64>) -> OutcomeKey {
@@ -107,7 +122,10 @@ pub(crate) fn look_up(
     owner: Option<u64>,
 ) -> Result<Option<Stored>, Stop> {
     let (kind, credential, _) = outcome_key(key, owner);
-    match (OUTCOMES.get(view, outcome_key(key, owner))?, key) {
+    let record = OUTCOMES.get(view, outcome_key(key, owner))?;
+    let is_new = record.is_none();
+    match (record, key) {
+        (Some(record), _) if record.key == key && record.unfinished().is_some() => {}
         (Some(record), _) if record.key == key => return Ok(Some(record.stored)),
         (Some(_), Key::Named { .. }) => return Err(Refusal::KeyReused.into()),
         (Some(Record { key: Key::Numbered { seq: last, .. }, .. }), Key::Numbered { seq, .. })
@@ -122,10 +140,16 @@ pub(crate) fn look_up(
         return Err(Refusal::CredentialRemoved.into());
     }
     let (actual, allowed) = (count(view, credential)?, KEYS_PER_CREDENTIAL_MAX);
-    if kind == NAMED && actual >= allowed {
+    if kind == NAMED && is_new && actual >= allowed {
         return Err(Refusal::TooManyKeys { actual, allowed }.into());
     }
     Ok(None)
+}
+
+/// What the earlier steps of a delete by prefix have done; the default before the first step.
+pub(super) fn progress(view: View<'_>, key: Key, owner: Option<u64>) -> Result<Progress, Fault> {
+    let record = OUTCOMES.get(view, outcome_key(key, owner))?.filter(|it| it.key == key);
+    Ok(record.as_ref().and_then(Record::unfinished).cloned().unwrap_or_default())
 }
 
 /// Stores the outcome of a write that [`look_up`] allowed to run.
@@ -133,14 +157,18 @@ pub(crate) fn remember(
     txn: &mut Txn<'_>,
     key: Key,
     owner: Option<u64>,
-    stored: Stored,
+    mut stored: Stored,
 ) -> Result<(), Fault> {
     let row @ (kind, credential, id) = outcome_key(key, owner);
-    if kind == NAMED {
+    if let Some(earlier) = OUTCOMES.get(txn.view(), row)? {
+        EXPIRIES.delete(txn, (earlier.expires_ms, kind, credential, id));
+    } else if kind == NAMED {
         let count = count(txn.view(), credential)? + 1;
         COUNTS.put(txn, credential, &count)?;
-    } else if let Some(earlier) = OUTCOMES.get(txn.view(), row)? {
-        EXPIRIES.delete(txn, (earlier.expires_ms, kind, credential, id));
+    }
+    // Outcomes are outside the quota, so they keep no name.
+    if let Ok(Outcome::Prefix(PrefixOutcome::Progress(progress))) = &mut stored.1 {
+        progress.after_name.clear();
     }
     let steps = txn.clock_ms.saturating_add(KEY_KEPT_MS).div_ceil(EXPIRY_STEP_MS);
     let expires_ms = steps.saturating_mul(EXPIRY_STEP_MS);

@@ -10,16 +10,19 @@
 //! | `keys.rs` | the outcomes by key, their limit and their expiry |
 //! | `value.rs` | conditional writes and deletes of a value |
 //! | `commit.rs` | commits of several values |
+//! | `prefix.rs` | deletes by prefix |
 //! | `lock.rs` | locks with an implicit lease |
 //!
 //! # Invariants
 //!
 //! - A write that is refused, or whose condition fails, creates no object or lease and does not raise the revision.
-//! - A retried write does not run again while its idempotency key is still stored.
+//! - A retried write does not run again while its idempotency key is still stored. Only an unfinished delete by
+//!   prefix goes on.
 
 mod commit;
 pub(crate) mod keys;
 mod lock;
+mod prefix;
 mod value;
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +31,7 @@ pub use self::commit::{Commit, CommitOutcome, FAILED_NAMED_MAX, Grant};
 pub use self::keys::{KEY_KEPT_MS, KEYS_PER_CREDENTIAL_MAX, Key, Outcome};
 pub(crate) use self::keys::{audit, describe};
 pub use self::lock::{Lock, LockOutcome, LockWrite, WAITING_TTL_MS_MAX};
+pub use self::prefix::{Prefix, PrefixOutcome};
 pub use self::value::{Conditions, REVISIONS_MAX, Revisions, Value, ValueOutcome};
 use crate::base::fault::{Fault, Stop};
 use crate::base::level;
@@ -67,7 +71,7 @@ pub enum Write {
         /// The write.
         value: Value,
     },
-    /// A write that gives a value a lifetime. The other writes of a value remove it.
+    /// A write that gives a value a lifetime. `Value` and `Claimed` remove it.
     Expiring {
         /// The lifetime, in milliseconds.
         expire_ms: u64,
@@ -78,6 +82,15 @@ pub enum Write {
     },
     /// A commit of several values.
     Commit(Commit),
+    /// A write that leaves a value's lifetime as it is.
+    Keeping {
+        /// The name and the token of a change source that the writer must own.
+        claim: Option<(String, u64)>,
+        /// The write.
+        value: Value,
+    },
+    /// A step of a delete by prefix.
+    Prefix(Prefix),
 }
 
 /// The result of a sessionless write.
@@ -119,19 +132,29 @@ impl Write {
     fn claim(&self) -> Option<(&str, u64)> {
         match self {
             Write::Claimed { changesource, token, .. }
-            | Write::Expiring { claim: Some((changesource, token)), .. } => {
+            | Write::Expiring { claim: Some((changesource, token)), .. }
+            | Write::Keeping { claim: Some((changesource, token)), .. } => {
                 Some((changesource, *token))
             }
             Write::Value(_)
             | Write::Lock(_)
             | Write::Expiring { claim: None, .. }
-            | Write::Commit(_) => None,
+            | Write::Keeping { claim: None, .. }
+            | Write::Commit(_)
+            | Write::Prefix(_) => None,
         }
     }
 
     fn lifetime(&self) -> Lifetime {
-        let Write::Expiring { expire_ms, .. } = self else { return Lifetime::Replace(None) };
-        Lifetime::Replace(Some(*expire_ms))
+        match self {
+            Write::Expiring { expire_ms, .. } => Lifetime::Replace(Some(*expire_ms)),
+            Write::Keeping { .. } => Lifetime::Keep(None),
+            Write::Value(_)
+            | Write::Claimed { .. }
+            | Write::Lock(_)
+            | Write::Commit(_)
+            | Write::Prefix(_) => Lifetime::Replace(None),
+        }
     }
 }
 
@@ -141,20 +164,24 @@ impl Operation for Command {
     fn validate(&self) -> Result<(), Refusal> {
         self.write.claim().map_or(Ok(()), |(name, _)| check_name(Field::Name, name))?;
         match &self.write {
-            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
-                value.validate(self.write.lifetime())
-            }
+            Write::Value(value)
+            | Write::Claimed { value, .. }
+            | Write::Expiring { value, .. }
+            | Write::Keeping { value, .. } => value.validate(self.write.lifetime()),
             Write::Lock(lock) => lock.validate(),
             Write::Commit(commit) => commit.validate(),
+            Write::Prefix(prefix) => prefix.validate(),
         }
     }
 
     fn level(&self) -> u32 {
-        match self.write {
+        match &self.write {
             Write::Value(_) | Write::Lock(_) => level::KEYS,
             Write::Claimed { .. } => level::CLAIM_FENCES,
             Write::Expiring { .. } => level::LIFETIMES,
-            Write::Commit(_) => level::COMMITS,
+            Write::Commit(Commit { commit, .. }) => commit.level(),
+            Write::Keeping { .. } => level::ADDS,
+            Write::Prefix(_) => level::PREFIX_DELETES,
         }
     }
 
@@ -168,20 +195,24 @@ impl Operation for Command {
             + match &self.write {
                 Write::Value(value)
                 | Write::Claimed { value, .. }
-                | Write::Expiring { value, .. } => value.text_bytes(),
+                | Write::Expiring { value, .. }
+                | Write::Keeping { value, .. } => value.text_bytes(),
                 Write::Lock(lock) => lock.text_bytes(),
                 Write::Commit(commit) => commit.text_bytes(),
+                Write::Prefix(prefix) => prefix.text_bytes(),
             }
     }
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         // The idempotency key does not count towards the quota. Keys have a separate limit.
         match &self.write {
-            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
-                value.growth(view, self.write.lifetime())
-            }
+            Write::Value(value)
+            | Write::Claimed { value, .. }
+            | Write::Expiring { value, .. }
+            | Write::Keeping { value, .. } => value.growth(view, self.write.lifetime()),
             Write::Lock(lock) => lock.growth(view),
             Write::Commit(Commit { commit, .. }) => commit.growth(view),
+            Write::Prefix(_) => Ok(0),
         }
     }
 
@@ -199,18 +230,23 @@ impl Operation for Command {
 
     fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Reply, Stop> {
         let outcome = match &self.write {
-            Write::Value(value) | Write::Claimed { value, .. } | Write::Expiring { value, .. } => {
-                Outcome::Value(match self.write.claim() {
-                    Some((name, token))
-                        if !changesources::is_held(txn.view(), &value.namespace, name, token)? =>
-                    {
-                        ValueOutcome::ClaimEnded
-                    }
-                    Some(_) | None => value.apply(txn, context, self.write.lifetime())?,
-                })
-            }
+            Write::Value(value)
+            | Write::Claimed { value, .. }
+            | Write::Expiring { value, .. }
+            | Write::Keeping { value, .. } => Outcome::Value(match self.write.claim() {
+                Some((name, token))
+                    if !changesources::is_held(txn.view(), &value.namespace, name, token)? =>
+                {
+                    ValueOutcome::ClaimEnded
+                }
+                Some(_) | None => value.apply(txn, context, self.write.lifetime())?,
+            }),
             Write::Lock(lock) => Outcome::Lock(lock.apply(txn, context, self.owner)?),
             Write::Commit(commit) => Outcome::Commit(commit.apply(txn, context)?),
+            Write::Prefix(prefix) => {
+                let earlier = keys::progress(txn.view(), self.key, self.owner)?;
+                Outcome::Prefix(prefix.apply(txn, context, &earlier)?)
+            }
         };
         Ok(Reply { outcome, is_repeat: false })
     }

@@ -64,9 +64,7 @@ impl Edit {
     pub(crate) fn of(&self, present: Option<&[u8]>) -> Result<Edited, Refusal> {
         match self {
             Edit::Add(added) => {
-                let number = present.map_or(Some(0), number).ok_or(Refusal::NotANumber)?;
-                let sum = number.checked_add(*added);
-                let sum = sum.ok_or(Refusal::NumberTooLarge { number, added: *added })?;
+                let sum = sum(present, *added)?;
                 Ok(Edited { value: sum.to_string().into_bytes(), sum: Some(sum) })
             }
             Edit::Append(bytes) => {
@@ -76,6 +74,12 @@ impl Edit {
             }
         }
     }
+}
+
+/// Adds to the current value.
+pub(super) fn sum(present: Option<&[u8]>, added: i64) -> Result<i64, Refusal> {
+    let number = present.map_or(Some(0), number).ok_or(Refusal::NotANumber)?;
+    number.checked_add(added).ok_or(Refusal::NumberTooLarge { number, added })
 }
 
 fn number(value: &[u8]) -> Option<i64> {

@@ -27,6 +27,7 @@
 pub mod creators;
 pub(crate) mod edit;
 pub(crate) mod lifetimes;
+pub mod prefix;
 mod read;
 mod remove;
 mod rows;
@@ -43,7 +44,7 @@ pub(crate) use self::remove::{
 };
 pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe, is_renewal};
 pub use self::write::Write;
-pub(crate) use self::write::{current, delete, import_item, put, put_growth};
+pub(crate) use self::write::{add, add_growth, current, delete, import_item, put, put_growth};
 use crate::base::describe::{self, Clash};
 use crate::base::encoding::raw;
 use crate::base::fault::{Fault, Stop};
@@ -117,6 +118,8 @@ pub enum Command {
         lifetime: Lifetime,
         write: Write,
     },
+    /// One step of deleting the values with a prefix. Requires feature level 8 ([`level::PREFIX_DELETES`]).
+    DeletePrefix { namespace: String, object: i64, step: prefix::Step },
 }
 
 /// The result of a command on an object or its values.
@@ -157,6 +160,8 @@ pub enum Reply {
         /// The new number, if the edit was an addition.
         sum: Option<i64>,
     },
+    /// A step of a delete by prefix was applied.
+    PrefixDeleted(prefix::Progress),
 }
 
 /// What a command does. A write looks the same here with and without a lifetime.
@@ -165,6 +170,8 @@ enum Action<'a> {
     Find((&'a str, &'a str, &'a str)),
     Put(Put<'a>),
     Delete(ItemKey<'a>, Option<Fence>),
+    /// A step on the object with this namespace and id.
+    DeletePrefix((&'a str, i64), &'a prefix::Step),
 }
 
 impl Operation for Command {
@@ -183,11 +190,16 @@ impl Operation for Command {
                 put.lifetime.validate()
             }
             Action::Delete(item, fence) => check_item(item, fence),
+            Action::DeletePrefix((_, object), step) => {
+                check_id(Field::ObjectId, object)?;
+                step.validate()
+            }
         }
     }
 
     fn level(&self) -> u32 {
         match self {
+            Command::DeletePrefix { .. } => level::PREFIX_DELETES,
             Command::Expiring { .. } => level::LIFETIMES,
             Command::Edit { .. } => level::EDITS,
             Command::GetObjectId { .. }
@@ -203,6 +215,7 @@ impl Operation for Command {
                 Action::Find((_, name, class_name)) => name.len() + class_name.len(),
                 Action::Put(put) => put.item.2.len() + put.write.bytes_max(),
                 Action::Delete((_, _, name), _) => name.len(),
+                Action::DeletePrefix(_, step) => step.text_bytes(),
             }
     }
 
@@ -211,7 +224,7 @@ impl Operation for Command {
             Action::Find(names) if OBJECT_IDS.contains(view, names) => Ok(0),
             Action::Find(names) => Ok(object_growth(names)),
             Action::Put(put) => put.growth(view),
-            Action::Delete(..) => Ok(0),
+            Action::Delete(..) | Action::DeletePrefix(..) => Ok(0),
         }
     }
 
@@ -226,10 +239,18 @@ impl Operation for Command {
                 write::check_writable(txn.view(), item, fence)?;
                 Ok(Reply::Deleted(delete(txn, item)?))
             }
+            Action::DeletePrefix(at @ (namespace, object), step) => {
+                write::check_writable(txn.view(), (namespace, object, ""), None)?;
+                Ok(Reply::PrefixDeleted(step.apply(txn, at, context.revision)?))
+            }
         }
     }
 
-    fn touches(&self, _: u64) -> Vec<Vec<u8>> {
+    /// The rows of a delete by prefix are not known without the state, so it holds up all of its session's answers.
+    fn touches(&self, session: u64) -> Vec<Vec<u8>> {
+        if let Command::DeletePrefix { .. } = self {
+            return vec![removing::pending_key(session)];
+        }
         self.item_key().into_iter().collect()
     }
 
@@ -249,6 +270,7 @@ impl Operation for Command {
             Action::Delete(item, fence) => {
                 write::to_write(view, item, fence)?.is_none().then_some(Reply::Deleted(false))
             }
+            Action::DeletePrefix(..) => None,
         })
     }
 }
@@ -264,14 +286,16 @@ impl Command {
                 let (namespace, name) = (namespace.to_owned(), name.to_owned());
                 Command::Expiring { namespace, object, name, fence, lifetime, write }
             }
-            Action::Put(_) | Action::Find(_) | Action::Delete(..) => self,
+            Action::Put(_) | Action::Find(_) | Action::Delete(..) | Action::DeletePrefix(..) => {
+                self
+            }
         }
     }
 
     /// The key of the item that the command writes.
     pub(crate) fn item_key(&self) -> Option<Vec<u8>> {
         match self.action() {
-            Action::Find(_) => None,
+            Action::Find(_) | Action::DeletePrefix(..) => None,
             Action::Put(Put { item, .. }) | Action::Delete(item, _) => Some(item_key(item)),
         }
     }
@@ -295,7 +319,8 @@ impl Command {
             | Command::Create { namespace, .. }
             | Command::Delete { namespace, .. }
             | Command::Edit { namespace, .. }
-            | Command::Expiring { namespace, .. } => namespace,
+            | Command::Expiring { namespace, .. }
+            | Command::DeletePrefix { namespace, .. } => namespace,
         }
     }
 
@@ -333,6 +358,9 @@ impl Command {
             Command::Expiring { ref namespace, object, ref name, fence, lifetime, ref write } => {
                 let (item, write) = ((&**namespace, object, &**name), write.clone());
                 Action::Put(Put { item, fence, lifetime, write })
+            }
+            Command::DeletePrefix { ref namespace, object, ref step } => {
+                Action::DeletePrefix((namespace, object), step)
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::edit::Edit;
+use super::edit::{self, Edit};
 use super::lifetimes::{self, Lifetime};
 use super::rows::{self, ITEMS, Item, ItemKey};
 use super::{Reply, creators};
@@ -216,6 +216,33 @@ pub(crate) fn put_growth(
         None => table::of_rows(1, item.0.len() + item.2.len() + value_bytes),
     };
     Ok(row + index_growth(item, present.as_ref(), lifetime))
+}
+
+/// Adds to a value, and returns the sum. `expire_ms` is the lifetime of a value that this creates.
+pub(crate) fn add(
+    txn: &mut Txn<'_>,
+    session: u64,
+    item: ItemKey<'_>,
+    number: i64,
+    expire_ms: Option<u64>,
+) -> Result<i64, Stop> {
+    let present = to_write(txn.view(), item, None)?;
+    let sum = edit::sum(present.as_ref().map(|item| item.value), number)?;
+    let value = sum.to_string();
+    Next::of(txn, session, present, value.as_bytes(), Lifetime::Keep(expire_ms))?
+        .store(txn, item)?;
+    Ok(sum)
+}
+
+/// Maximum number of bytes that [`add`] adds to the state.
+pub(crate) fn add_growth(
+    view: View<'_>,
+    item: ItemKey<'_>,
+    number: i64,
+    expire_ms: Option<u64>,
+) -> Result<u64, Fault> {
+    let write = Write::Edit(Edit::Add(number));
+    Put { item, fence: None, lifetime: Lifetime::Keep(expire_ms), write }.growth(view)
 }
 
 /// The size of the row in the index of deadlines, if the write adds one.

@@ -13,13 +13,13 @@ pub(super) async fn commit_state(
     let steps: Result<_, _> = request.steps.into_iter().enumerate().map(step).collect();
     let steps = steps.map_err(|message| call.node.bad_request(message))?;
     let write = fences::Write::Commit(Command { namespace: namespace(request.namespace), steps });
-    let (Reply { failed }, header) =
+    let (Reply { failed, sums }, header) =
         call.write_fenced(request.context, None, request.fences, write).await?;
     let failed = failed.into_iter();
     let failed = Vec::from_iter(
         failed.map(|Failed { nth, mod_revision }| v1::FailedExpectation { nth, mod_revision }),
     );
-    Ok(v1::CommitStateResponse { header, committed: failed.is_empty(), failed })
+    Ok(v1::CommitStateResponse { header, committed: failed.is_empty(), failed, sums })
 }
 
 /// Deletes a value if `if_revision` wrote it.
@@ -32,7 +32,7 @@ pub(super) async fn delete_if(
         |action| Step { object: Object::Id(request.object_id), name: request.name.clone(), action };
     let steps = [Action::Expect(if_revision), Action::Delete].map(step).into();
     let write = fences::Write::Commit(Command { namespace: namespace(request.namespace), steps });
-    let (Reply { failed }, header) =
+    let (Reply { failed, .. }, header) =
         call.write_fenced(request.context, request.fence, request.fences, write).await?;
     Ok(v1::DeleteStateResponse {
         header,
@@ -47,12 +47,20 @@ fn step((nth, step): (usize, v1::StateStep)) -> Result<Step, String> {
     let expire_ms = (step.expire_ms > 0).then_some(step.expire_ms);
     let action = match (step.step, expire_ms) {
         (Some(Sent::Put(value)), _) => Action::Put { value: value.into(), expire_ms },
+        (Some(Sent::PutKeepingLifetime(value)), _) => {
+            Action::PutKeeping { value: value.into(), expire_ms }
+        }
+        (Some(Sent::Add(number)), _) => Action::Add { number, expire_ms },
         (Some(Sent::ExpectRevision(revision)), None) => Action::Expect(revision),
         (Some(Sent::Delete(true)), None) => Action::Delete,
         (None | Some(Sent::Delete(false)), _) => {
-            return Err(format!("steps[{nth}] does nothing; set expect_revision, put or delete"));
+            return Err(format!(
+                "steps[{nth}] does nothing; set expect_revision, put, add or delete"
+            ));
         }
-        (Some(_), Some(_)) => return Err(format!("steps[{nth}] has expire_ms, but is not a put")),
+        (Some(_), Some(_)) => {
+            return Err(format!("steps[{nth}] has expire_ms, but is not a put or an add"));
+        }
     };
     let object = Object::Named { name: step.object_name, class_name: step.class_name };
     Ok(Step { object, name: step.name, action })

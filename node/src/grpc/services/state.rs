@@ -1,7 +1,7 @@
 //! The service `State`.
 
 use holdfast_machine::fences::Write;
-use holdfast_machine::values::{self, Command, Lifetime, Reply};
+use holdfast_machine::values::{self, Command, Lifetime, Reply, prefix};
 use holdfast_machine::{Bytes, Edit, Refusal, State, creators, limits, removal};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ask_to_create_response, keep_creating_response};
@@ -120,8 +120,9 @@ pub(super) async fn create_state(
     let Reply::Created { created, mod_revision, value } = reply else {
         return Err(unexpected(reply));
     };
-    let value = if created { Vec::new() } else { winning_value(&call, key, value).await?.0 };
-    Ok(v1::CreateStateResponse { header, created, value, mod_revision })
+    let (value, found) =
+        if created { (Vec::new(), true) } else { winning_value(&call, key, value).await? };
+    Ok(v1::CreateStateResponse { header, created, value, mod_revision, is_gone: !found })
 }
 
 pub(super) async fn ask_to_create(
@@ -185,6 +186,25 @@ pub(super) async fn delete_state(
         return Err(unexpected(reply));
     };
     Ok(v1::DeleteStateResponse { header, deleted, ..Default::default() })
+}
+
+pub(super) async fn delete_state_prefix(
+    call: Call,
+    request: v1::DeleteStatePrefixRequest,
+) -> Result<v1::DeleteStatePrefixResponse> {
+    let v1::DeleteStatePrefixRequest { object_id, prefix, up_to_revision, after_name, .. } =
+        request;
+    let step = prefix::Step { prefix, up_to_revision, after_name };
+    let command =
+        Command::DeletePrefix { namespace: namespace(request.namespace), object: object_id, step };
+    let (reply, header) =
+        call.write_fenced(request.context, None, request.fences, Write::State(command)).await?;
+    let Reply::PrefixDeleted(prefix::Progress { deleted, more, up_to_revision, after_name }) =
+        reply
+    else {
+        return Err(unexpected(reply));
+    };
+    Ok(v1::DeleteStatePrefixResponse { header, deleted, more, up_to_revision, after_name })
 }
 
 pub(super) async fn edit_state(

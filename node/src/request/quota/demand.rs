@@ -33,8 +33,9 @@ fn overwrite(command: &Command, state: &State) -> Option<usize> {
         return match &command.write {
             keyed::Write::Value(value)
             | keyed::Write::Claimed { value, .. }
-            | keyed::Write::Expiring { value, .. } => (!value.deletes).then_some(0),
-            keyed::Write::Lock(_) => None,
+            | keyed::Write::Expiring { value, .. }
+            | keyed::Write::Keeping { value, .. } => (!value.deletes).then_some(0),
+            keyed::Write::Lock(_) | keyed::Write::Prefix(_) => None,
             keyed::Write::Commit(keyed) => keyed.commit.put_objects().next().map(|_| 0),
         };
     }
@@ -55,7 +56,9 @@ fn overwrite(command: &Command, state: &State) -> Option<usize> {
             values::Command::Set { .. }
             | values::Command::Create { .. }
             | values::Command::Expiring { .. } => Some(0),
-            values::Command::GetObjectId { .. } | values::Command::Delete { .. } => None,
+            values::Command::GetObjectId { .. }
+            | values::Command::Delete { .. }
+            | values::Command::DeletePrefix { .. } => None,
         },
         Data::Commit(commit) => commit.put_objects().next().map(|_| 0),
         Data::Stm(commit) => {

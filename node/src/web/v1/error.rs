@@ -231,6 +231,9 @@ fn translate(reason: Reason, code: Code) -> (StatusCode, &'static str, &'static 
         (Reason::TransactionTooLarge | Reason::ValueTooLarge, _) => {
             (413, "bad-request", "send fewer or smaller values")
         }
+        (Reason::NotANumber | Reason::NumberTooLarge, _) => {
+            (409, "refused", "replace or delete the value that the step adds to")
+        }
         (Reason::AnswerTooLarge, _) => (400, "bad-request", "ask for fewer items with limit"),
         (_, Code::ResourceExhausted) => (429, "limit-reached", "try again later"),
         (_, Code::InvalidArgument) => (400, "bad-request", CHECK_REQUEST),

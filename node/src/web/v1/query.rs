@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use holdfast_machine::grouped;
-use holdfast_machine::limits::NAME_BYTES_MAX;
+use holdfast_machine::limits::{LIFETIME_MS_MAX, LIFETIME_MS_MIN, NAME_BYTES_MAX};
+use holdfast_machine::values::Lifetime;
 use holdfast_report::words::{self, parse_duration, spell_millis};
 use holdfast_text::percent;
 use holdfast_text::stray;
@@ -109,6 +110,19 @@ pub(super) fn millis(name: &str, text: &str, range: RangeInclusive<u64>) -> Resu
         let help = format!("use a number with ms, s, m, h or d, from {min} to {max}");
         wrong(name, text, &help)
     })
+}
+
+/// Parses the `expire` of a put: `keep`, or a lifetime.
+pub(super) fn lifetime(text: Option<&str>) -> Result<Lifetime> {
+    match text {
+        Some("keep") => Ok(Lifetime::Keep(None)),
+        _ => expire_ms(text).map(Lifetime::Replace),
+    }
+}
+
+/// Parses an `expire` that is a lifetime, and returns it in milliseconds.
+pub(super) fn expire_ms(text: Option<&str>) -> Result<Option<u64>> {
+    text.map(|text| millis("expire", text, LIFETIME_MS_MIN..=LIFETIME_MS_MAX)).transpose()
 }
 
 /// Refuses a name that is empty or longer than `NAME_BYTES_MAX`.

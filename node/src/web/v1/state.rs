@@ -5,7 +5,7 @@ use axum::http::header::ETAG;
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::keyed::{self, Conditions, Grant, Outcome, ValueOutcome, Write};
-use holdfast_machine::limits::{LIFETIME_MS_MAX, LIFETIME_MS_MIN};
+use holdfast_machine::values::Lifetime;
 use holdfast_machine::{State, values};
 use holdfast_proto::v1::Reason;
 use holdfast_report::schema::{self, number};
@@ -16,7 +16,7 @@ use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
 use super::wait::{self, Subject};
-use super::{body, grants, headers, shared};
+use super::{body, grants, headers, query, shared};
 use crate::api::access::guard::Check;
 use crate::api::access::rule;
 
@@ -125,11 +125,13 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
         deletes,
         bytes: call.body.clone(),
     };
-    let expire_ms = call.query.millis("expire", LIFETIME_MS_MIN..=LIFETIME_MS_MAX)?;
-    let write = match (expire_ms, claim) {
-        (Some(expire_ms), claim) => Write::Expiring { expire_ms, claim, value },
-        (None, Some((changesource, token))) => Write::Claimed { changesource, token, value },
-        (None, None) => Write::Value(value),
+    let write = match (query::lifetime(call.query.text("expire"))?, claim) {
+        (Lifetime::Keep(_), claim) => Write::Keeping { claim, value },
+        (Lifetime::Replace(Some(expire_ms)), claim) => Write::Expiring { expire_ms, claim, value },
+        (Lifetime::Replace(None), Some((changesource, token))) => {
+            Write::Claimed { changesource, token, value }
+        }
+        (Lifetime::Replace(None), None) => Write::Value(value),
     };
     let written = call.write(write).await?;
     let Outcome::Value(outcome) = written.outcome else {

@@ -56,6 +56,20 @@ impl RangeRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct DeleteRangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) range_end: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct DeleteRangeResponse {
+    #[prost(uint64, tag = "2")]
+    pub(super) deleted: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,

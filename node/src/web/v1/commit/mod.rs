@@ -1,4 +1,4 @@
-//! `POST /v1/state/commit`: expectations, puts and deletes on several values, all or nothing.
+//! `POST /v1/state/commit`: expectations, puts, adds and deletes on several values, all or nothing.
 
 mod parse;
 
@@ -8,7 +8,7 @@ use holdfast_machine::commits::{self, Failed, Object, Step};
 use holdfast_machine::keyed::{self, CommitOutcome, Outcome, Write};
 use holdfast_proto::v1::Reason;
 use holdfast_report::schema;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::answer::{self, REVISION};
 use super::call::Call;
@@ -35,10 +35,12 @@ pub(super) async fn post(call: Call) -> Result<Response> {
     let Outcome::Commit(outcome) = &written.outcome else {
         return Err(Error::bug(format!("a commit gave {:?}", written.outcome)));
     };
+    let committed = |sums: &[i64]| {
+        Ok(answer::object(schema::STATE_TXN, written.revision, schema::state::committed(sums)))
+    };
     let answer = match outcome {
-        CommitOutcome::Committed => {
-            Ok(answer::object(schema::STATE_TXN, written.revision, json!({ "committed": true })))
-        }
+        CommitOutcome::Committed => committed(&[]),
+        CommitOutcome::Added(sums) => committed(sums),
         CommitOutcome::Unmet { failed, total } => Err(unmet(&steps, failed, *total)),
         CommitOutcome::ClaimEnded { nth } => Err(grants::claim_ended(grants.get(*nth as usize))),
     };

@@ -4,7 +4,8 @@ use axum::http::StatusCode;
 use holdfast_machine::commits::{Action, Object, Step};
 use holdfast_machine::grouped;
 use holdfast_machine::keyed::Grant;
-use holdfast_machine::limits::{COMMIT_STEPS_MAX, FENCES_MAX, LIFETIME_MS_MAX, LIFETIME_MS_MIN};
+use holdfast_machine::limits::{COMMIT_STEPS_MAX, FENCES_MAX};
+use holdfast_machine::values::Lifetime;
 use holdfast_proto::v1::Reason;
 use holdfast_text::redact::redacted;
 use serde::de::IgnoredAny;
@@ -44,6 +45,7 @@ struct SentStep<'a> {
 enum Op {
     Expect,
     Put,
+    Add,
     Del,
 }
 
@@ -102,18 +104,21 @@ fn step(sent: SentStep<'_>) -> Result<Step> {
             _ => number("mod_revision", revision)?,
         }),
         (Op::Put, None, Some(value), expire) => {
-            let millis =
-                |text: String| query::millis("expire", &text, LIFETIME_MS_MIN..=LIFETIME_MS_MAX);
-            Action::Put {
-                value: value.get().as_bytes().into(),
-                expire_ms: expire.map(millis).transpose()?,
+            let value = value.get().as_bytes().into();
+            match query::lifetime(expire.as_deref())? {
+                Lifetime::Replace(expire_ms) => Action::Put { value, expire_ms },
+                Lifetime::Keep(expire_ms) => Action::PutKeeping { value, expire_ms },
             }
+        }
+        (Op::Add, None, Some(value), expire) => {
+            Action::Add { number: amount(value)?, expire_ms: query::expire_ms(expire.as_deref())? }
         }
         (Op::Del, None, None, None) => Action::Delete,
         (Op::Expect, ..) => {
             return Err(misfit("expect needs mod_revision, and takes no value or expire"));
         }
         (Op::Put, ..) => return Err(misfit("put needs value, and takes no mod_revision")),
+        (Op::Add, ..) => return Err(misfit("add needs value, and takes no mod_revision")),
         (Op::Del, ..) => return Err(misfit("del takes no mod_revision, value or expire")),
     };
     let object = Object::Named { name, class_name: class };
@@ -142,6 +147,13 @@ fn number(name: &str, sent: &RawValue) -> Result<u64> {
     let text = sent.get().trim_matches('"');
     query::digits(text)
         .ok_or_else(|| query::wrong(name, text, r#"use a whole number, such as "12""#))
+}
+
+/// Reads the value of an add. It may be in a string, because JavaScript rounds large numbers.
+fn amount(sent: &RawValue) -> Result<i64> {
+    let text = sent.get().trim_matches('"');
+    let number = text.parse().ok().filter(|_| !text.starts_with('+'));
+    number.ok_or_else(|| query::wrong("value", text, "add a whole number of 64 bits, such as 1"))
 }
 
 /// Tells a member that is `null` from one that is missing.
