@@ -151,8 +151,10 @@ fn every_connector_has_its_bytes() {
     let mut commands: Vec<_> =
         commands::all().iter().map(|(command, _)| of_command(command)).collect();
     let mut replies: Vec<_> = replies::all().iter().map(|(reply, _)| of_reply(reply)).collect();
-    commands.dedup();
-    replies.dedup();
+    for numbers in [&mut commands, &mut replies] {
+        numbers.sort_unstable();
+        numbers.dedup();
+    }
     assert_eq!(commands, Vec::from_iter(0..19));
     assert_eq!(replies, Vec::from_iter(0..19));
 }
