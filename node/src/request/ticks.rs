@@ -7,7 +7,8 @@
 //! no matter how often the leader changes. The exception are the stored outcomes of HTTP writes: keeping them longer
 //! does no harm, so they get a tick only every few minutes.
 //!
-//! The deadline of a value counts like a lease once it is *near*, within a minute. Distant ones get a tick each minute.
+//! The deadline of a value counts like a lease once it is *near*, within a minute. A distant one counts like a session,
+//! but gets a tick at least each minute.
 //!
 //! Ticks also remove the rows of large objects and namespaces, and values that have expired together. One is in flight
 //! at a time, at the pace of the store.
@@ -130,7 +131,7 @@ impl Waiting {
         if self.has_lease || near_in_ms == Some(0) {
             return unstamped_ms_max(stamped_ms, true);
         }
-        let others = match self.has_session {
+        let others = match self.has_session || near_in_ms.is_some() {
             true => unstamped_ms_max(stamped_ms, false),
             false => UNSTAMPED_OUTCOMES_MS,
         };
@@ -177,18 +178,28 @@ mod tests {
     // guarantee: value-lifetimes
     #[test]
     fn a_distant_expiry_gets_a_tick_each_minute_and_a_near_one_each_second() {
-        let expiry_ms = 200_000;
+        let (expiry_ms, day) = (200_000, 86_400_000);
         let next = |stamped: &u64| {
             let expiry_in_ms = Some(expiry_ms - stamped);
-            Some(stamped + Waiting { expiry_in_ms, ..Waiting::default() }.unstamped_ms(*stamped))
+            Some(stamped + Waiting { expiry_in_ms, ..Waiting::default() }.unstamped_ms(day))
         };
         let ticks: Vec<_> = std::iter::successors(Some(0), next).take(6).collect();
         assert_eq!(ticks, [0, 60_000, 120_000, 140_000, 141_000, 142_000]);
         let distant = Waiting { expiry_in_ms: Some(u64::MAX), ..Waiting::default() };
-        let day = 86_400_000;
         assert_eq!(Waiting { has_session: true, ..distant }.unstamped_ms(day), 60_000);
         assert_eq!(Waiting { has_lease: true, ..distant }.unstamped_ms(day), 1000);
         assert_eq!(Waiting::default().unstamped_ms(0), UNSTAMPED_OUTCOMES_MS);
+    }
+
+    // guarantee: value-lifetimes
+    #[test]
+    fn a_distant_expiry_comes_nearer_in_a_short_epoch() {
+        let next = |stamped: &u64| {
+            let expiry_in_ms = Some(90_000 - stamped);
+            Some(stamped + Waiting { expiry_in_ms, ..Waiting::default() }.unstamped_ms(*stamped))
+        };
+        let stamped_ms = std::iter::successors(Some(0), next).take_while(|at| *at <= 20_000).last();
+        assert!(stamped_ms >= Some(20_000 * 8 / 9), "{stamped_ms:?}");
     }
 
     #[test]

@@ -34,7 +34,9 @@ async fn a_value_counts_down_in_an_idle_node_and_expires_at_a_full_quota() -> an
     let (before, etag) = (applied()?, written.header("etag").context("a tag")?);
     let unchanged = format!("If-None-Match: {etag}");
     let waited = expect(caller, 304, &format!("GET {KEY}&wait=1s"), &[&unchanged], "")?;
-    assert_eq!(applied()?, before, "a distant deadline costs no tick");
+    // The next leader goes on from the last entry, so a new one records its time even for a distant deadline.
+    let ticked = async || applied().ok().filter(|applied| *applied != before);
+    wait_for("a tick", HANG, ticked).await?;
     let left = remaining_ms(&waited).context("a header")?;
     assert!((TEN_YEARS_MS - 600_000..TEN_YEARS_MS - 900).contains(&left), "{left}");
     let item = || {
