@@ -9,7 +9,7 @@
 //! A proxy that compresses an answer marks its tag as weak. The tag still names exactly one stored value, so `If-Match`
 //! accepts it, although the standard does not.
 
-use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
 use holdfast_machine::keyed::{Conditions, REVISIONS_MAX, Revisions};
 
@@ -32,6 +32,20 @@ struct Named {
 
 pub(super) fn etag(mod_revision: u64) -> String {
     format!("\"{mod_revision}\"")
+}
+
+/// Refuses a condition that the route with this path does not evaluate, because its sender relies on it.
+pub(super) fn refuse_unevaluated(headers: &HeaderMap, path: &str) -> Result<()> {
+    let (evaluated, help): (&[HeaderName], _) = match path {
+        "/v1/state" => (&[IF_MATCH, IF_NONE_MATCH], "send If-Match with the ETag of the value"),
+        "/v1/state/commit" => (&[], "put the condition into the body, as a step with op expect"),
+        _ => (&[], "leave the header out; only the values at /v1/state have an ETag"),
+    };
+    let mut conditions = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].into_iter();
+    match conditions.find(|name| headers.contains_key(name) && !evaluated.contains(name)) {
+        Some(name) => Err(Error::bad_request(format!("{path} does not evaluate {name}"), help)),
+        None => Ok(()),
+    }
 }
 
 /// The conditions of a read. They apply only to a value that exists, which [`ABSENT`] never matches.

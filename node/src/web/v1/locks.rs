@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::response::Response;
 use holdfast_machine::State;
 use holdfast_machine::keyed::{self, LockOutcome, LockWrite, Outcome, Write};
@@ -123,10 +122,6 @@ pub(super) fn reading(call: &Call) -> Option<Check> {
 
 impl Target {
     fn of(call: &Call) -> Result<Target> {
-        if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| call.head.headers.contains_key(name)) {
-            let cause = "a lock has no ETag".to_owned();
-            return Err(Error::bad_request(cause, "leave If-Match and If-None-Match out"));
-        }
         let (api, name) = (Arc::clone(&call.api), call.query.required_name("name")?);
         Ok(Target { api, namespace: call.namespace.clone(), name, timeout_ms: call.timeout_ms })
     }

@@ -11,7 +11,6 @@
 
 use std::ops::RangeInclusive;
 
-use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use holdfast_machine::changesources::{self, ChangeSource, Claimant, Fence};
 use holdfast_machine::masters::{self, Master};
 use holdfast_machine::moves::{self, Stage};
@@ -67,10 +66,6 @@ pub(super) struct Lease {
 
 impl Turn<'_> {
     pub(super) fn of(call: &Call) -> Result<Turn<'_>> {
-        if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| call.head.headers.contains_key(name)) {
-            let cause = "a claim has no ETag".to_owned();
-            return Err(Error::bad_request(cause, "leave If-Match and If-None-Match out"));
-        }
         let source = call.query.required_name("changesource")?;
         let master = call.query.required_name("master")?;
         let turn = call.query.text("turn").ok_or_else(|| query::missing("turn", "UUID"))?;
