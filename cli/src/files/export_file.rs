@@ -37,6 +37,14 @@ pub(crate) struct Head {
     pub(crate) revision: Number<u64>,
 }
 
+/// The cluster that a file is an export of, in any version of the format; `None` if it is not an export.
+pub(crate) fn cluster_of(input: impl BufRead) -> Option<String> {
+    let line = Lines::new(input).next().ok()??;
+    let head: serde_json::Value = serde_json::from_str(&line.text).ok()?;
+    let is_export = head["schema"].as_str()?.starts_with("holdfast.export/");
+    head["cluster_id"].as_str().filter(|_| is_export).map(str::to_owned)
+}
+
 /// How many rows of each kind there are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

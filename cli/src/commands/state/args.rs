@@ -171,7 +171,7 @@ pub(crate) enum StateVerb {
     },
     /// Export all rows of the namespace with their ids, as JSON lines or into a Buildbot database
     Export {
-        /// Output file; - writes to stdout [default: stdout]
+        /// Output file; - writes to stdout. An export of another cluster is never replaced [default: stdout]
         #[arg(conflicts_with = "to_buildbot_sql")]
         file: Option<PathBuf>,
         /// Write into this database instead; a URL like db_url in master.cfg

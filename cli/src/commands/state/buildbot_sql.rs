@@ -19,6 +19,7 @@ use tokio::process::Command;
 use super::source::Source;
 use super::transfer::{self, Imported};
 use crate::cluster::Connection;
+use crate::files::export_file::{Head, Number};
 use crate::files::input::Replay;
 use crate::output::{Audience, Code, Exit, Failure, Outcome, Output, Progress};
 
@@ -60,7 +61,7 @@ pub(super) async fn export(
     if overwrite {
         output.note(&format!("from namespace {}", source.namespace()));
     }
-    let (counts, revision) =
+    let (counts, Head { revision: Number(revision), .. }) =
         transfer::write(source, None, &file, Audience::Program, |error| no_room(&error)).await?;
     file.rewind().map_err(|error| no_room(&error))?;
     let overwrite: &[&str] = if overwrite { &["--overwrite"] } else { &[] };

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::limits::Line;
 use super::source::Source;
 use crate::cluster::Connection;
-use crate::files::export_file::{Counts, Head, Number, Reader, Writer};
+use crate::files::export_file::{self, Counts, Head, Number, Reader, Writer};
 use crate::files::input::Replay;
 use crate::files::lines::{Bad, Lines};
 use crate::files::{Destination, Input, Spool, value_file};
@@ -45,14 +45,29 @@ pub(super) async fn export(
     let destination = Destination::open(to.unwrap_or(Path::new("-")))?;
     let draft = destination.begin()?;
     let failed = |error| destination.failed(&error);
-    let (counts, revision) =
-        write(source, only, draft.file(), destination.audience(), failed).await?;
+    let (counts, head) = write(source, only, draft.file(), destination.audience(), failed).await?;
+    check_same_cluster(&destination, &head.cluster_id)?;
     draft.finish()?;
-    output.note(&format!("exported {counts} at revision {revision}"));
+    output.note(&format!("exported {counts} at revision {}", head.revision.0));
     Ok(Exit::Done)
 }
 
-/// Writes all rows, or `only` those of one object. Returns their number and the revision at which they were read.
+/// Refuses to replace another cluster's export, which may be all that is left of that cluster.
+fn check_same_cluster(destination: &Destination, ours: &str) -> Outcome<()> {
+    let (Some(path), name) = (destination.file(), destination.path()) else { return Ok(()) };
+    let theirs = match File::open(path) {
+        Ok(file) => export_file::cluster_of(BufReader::new(file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(Failure::file("read", name, &error)),
+    };
+    let Some(theirs) = theirs.filter(|theirs| theirs != ours) else { return Ok(()) };
+    let what = format!("{} is an export of another cluster", name.display());
+    Err(Failure::new(Code::ForeignCluster, what)
+        .cause(format!("it is from cluster {theirs}, and the new export is from cluster {ours}"))
+        .help("name another file; or delete the file if nobody needs it"))
+}
+
+/// Writes all rows, or `only` those of one object. Returns their number, and the first line of the file.
 ///
 /// Refuses a namespace that has no rows or is being removed, because its export would replace a good one.
 pub(super) async fn write(
@@ -61,7 +76,7 @@ pub(super) async fn write(
     file: &File,
     audience: Audience,
     failed: impl Fn(io::Error) -> Failure + Copy,
-) -> Outcome<(Counts, u64)> {
+) -> Outcome<(Counts, Head)> {
     let spool = file.try_clone().and_then(Spool::new).map_err(failed)?;
     let written = download(source, only, &spool, audience, failed).await;
     spool.finish().map_err(failed)?;
@@ -74,7 +89,7 @@ async fn download(
     spool: &Spool,
     audience: Audience,
     failed: impl Fn(io::Error) -> Failure + Copy,
-) -> Outcome<(Counts, u64)> {
+) -> Outcome<(Counts, Head)> {
     let is_wanted = |row: &Row| match row {
         Row::Master { .. } | Row::ChangeSource { .. } => only.is_none(),
         Row::Object { id, .. }
@@ -95,7 +110,7 @@ async fn download(
         next = rows.next().await?;
     }
     let (_, counts) = writer.end().map_err(failed)?;
-    Ok((counts, head.revision.0))
+    Ok((counts, head))
 }
 
 async fn check_whole(source: &Source, has_rows: bool) -> Outcome<()> {

@@ -54,6 +54,12 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
     to.ok("state export @/again")?;
     ensure!(body(&to.dir().join("again"))? == rows, "a repeated import changed something");
 
+    // The export of a lost cluster may be its only copy.
+    let (kept, replacing) = (std::fs::read(&there)?, format!("state export {}", there.display()));
+    to.refused(&replacing, 8, "foreign-cluster", "delete the file")?;
+    ensure!(std::fs::read(&there)? == kept, "it was replaced");
+    to.ok("state export @/again --object Test/object-4")?;
+
     ids_go_on_above(&from.client(), &to.client()).await?;
     from.finish().await?;
     to.finish().await
