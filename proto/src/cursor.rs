@@ -5,6 +5,9 @@
 //!
 //! A restore, a recovery or a fork gives a cluster a new id, but its values keep their revisions. So a cursor of such a
 //! *predecessor* is still right, up to the last revision that the new cluster has taken over.
+//!
+//! An import can bring a removed object back under its id, but gives all its values new revisions. A cursor from before
+//! that would get every value again, so it is refused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +27,11 @@ pub enum Refused {
     Malformed(String),
     /// It is a cursor of another object, or of a revision that the cluster has not reached.
     OtherObject(String),
+    /// It is older than the revision that created or imported the object.
+    BeforeCreation {
+        /// That revision.
+        created: u64,
+    },
     /// It is a cursor of another cluster, or of a predecessor's object that this cluster never had.
     OtherCluster {
         /// The id of the cursor's cluster.
@@ -61,10 +69,12 @@ impl Cursors {
     /// The revision of a cursor. `predecessors` has the last revision of each predecessor, by its id.
     ///
     /// # Errors
-    /// Refuses anything but a cursor of this object, up to the cluster's `newest` revision or a predecessor's last one.
+    /// Refuses anything but a cursor of this object, from the revision that `created` it up to the cluster's `newest`
+    /// revision or a predecessor's last one.
     pub fn revision_of(
         &self,
         cursor: &str,
+        created: u64,
         newest: u64,
         predecessors: &BTreeMap<String, u64>,
     ) -> Result<u64, Refused> {
@@ -80,12 +90,15 @@ impl Cursors {
         if meant != self.cluster && last.is_none_or(|last| revision > *last) {
             let (meant, present) = (meant.to_owned(), self.cluster.clone());
             return Err(match last.filter(|_| is_of_object) {
+                Some(last) if *last < created => Refused::BeforeCreation { created },
                 Some(last) => Refused::Ahead { meant, present, restored: self.at(*last) },
                 None => Refused::OtherCluster { meant, present },
             });
         }
-        let fits = is_of_object && revision <= newest;
-        fits.then_some(revision).ok_or_else(|| Refused::OtherObject(cursor.to_owned()))
+        if !is_of_object || revision > newest {
+            return Err(Refused::OtherObject(cursor.to_owned()));
+        }
+        (revision >= created).then_some(revision).ok_or(Refused::BeforeCreation { created })
     }
 }
 
@@ -94,6 +107,11 @@ impl fmt::Display for Refused {
         match self {
             Refused::Malformed(cursor) => write!(f, "the cursor {cursor:?} is malformed"),
             Refused::OtherObject(cursor) => write!(f, "{cursor:?} is not a cursor of this object"),
+            Refused::BeforeCreation { created } => write!(
+                f,
+                "the cursor is older than its object, which revision {created} has created or \
+                 imported; starting again without it repeats every value"
+            ),
             Refused::OtherCluster { meant, present } => {
                 write!(f, "the cursor is of cluster {meant}, not {present}; start again without it")
             }

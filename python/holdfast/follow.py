@@ -27,7 +27,7 @@ from holdfast._engine.errand import Errand
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, state_pb2
 from holdfast.errors import BadRequest, Compacted, OtherCluster, Reason, Refused, Unavailable
-from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
+from holdfast.watch import ObjectCreated, StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
     from holdfast._engine.context import Context
@@ -121,7 +121,9 @@ class Follower:
                 restore, a recovery or a fork, follow again from the stored cursor. If that cursor
                 has seen writes that are gone, ``fields["cursor"]`` says where to resume, but a
                 mirror must start again.
-            BadRequest: the cursor is malformed, or not one of this object.
+            BadRequest: the cursor is malformed, or not one of this object; or the cursor or this
+                ``Follower`` is older than an import of the object. Starting again then repeats
+                every value.
             NotFound: the object does not exist, or was removed.
         """
         await self.arrived(seconds)
@@ -181,8 +183,7 @@ class Follower:
                 await self._step()
                 self._has_warned = False
             except Compacted:
-                self._release()
-                self._watch, self._scan = None, _Scan()
+                self._list_again()
             except Refused:
                 # The refusal comes again after the withheld batches.
                 self._release()
@@ -203,7 +204,10 @@ class Follower:
             if self._scan is not None:
                 await self._list(self._scan, self._position, first)
         elif self._scan is not None:
-            await self._list(self._scan, self._position, await self._page(self._scan.last_name))
+            page = await self._page(self._scan.last_name)
+            if self._position:
+                _check_age(self._position, page)
+            await self._list(self._scan, self._position, page)
         elif self._watch is None:
             filters = [StateFilter(self._object_id)]
             self._watch = Watch(self._context, filters, self._position + 1)
@@ -223,6 +227,7 @@ class Follower:
             fields = {"meant": meant, "present": cluster}
             message = f"the cursor is of cluster {meant}, not {cluster}; start again without it"
             if last is not None and subject == self._subject:
+                _check_age(last, first)
                 fields["cursor"] = restored = f"{cluster}:{subject}:{last}"
                 message = (
                     f"the cursor has seen writes of cluster {meant} that a restore, a recovery or "
@@ -231,6 +236,7 @@ class Follower:
             raise OtherCluster(Reason.OTHER_CLUSTER, message, fields)
         if subject != self._subject or revision > first.header.revision:
             raise BadRequest(Reason.BAD_CURSOR, f"{self._after!r} is not a cursor of this object")
+        _check_age(revision, first)
         return revision
 
     async def _page(self, after: str, limit: int = 0) -> state_pb2.ListStateResponse:
@@ -267,7 +273,8 @@ class Follower:
         """Takes one response, which has only whole revisions."""
         await watch._receive()
         batches: dict[int, dict[str, bytes | None]] = {}
-        while watch.has_arrived:
+        created = 0
+        while watch.has_arrived and not created:
             change = watch.take()
             event = change.event
             if isinstance(event, StatePut):
@@ -276,10 +283,21 @@ class Follower:
             elif isinstance(event, StateDeleted):
                 batches.setdefault(change.revision, {})[event.name] = None
                 self._keys.discard(event.name)
+            elif isinstance(event, ObjectCreated):
+                created = change.revision
         self._ready.extend(batches.items())
-        self._position = watch.revision
-        if self._missing and self._position >= self._missing.last:
+        self._position = created - 1 if created else watch.revision
+        if created:
+            # An import has brought the object back after a removal. The list tells whether that is
+            # refused.
+            watch.close()
+            self._list_again()
+        elif self._missing and self._position >= self._missing.last:
             self._release()
+
+    def _list_again(self) -> None:
+        self._release()
+        self._watch, self._scan = None, _Scan()
 
     def _release(self) -> None:
         """Completes a withheld list with the deletes of its gap."""
@@ -297,3 +315,13 @@ class Follower:
         elif deletes or self._is_after_gap:
             self._ready.appendleft((missing.first, deletes))
         self._missing = None
+
+
+def _check_age(revision: int, page: state_pb2.ListStateResponse) -> None:
+    """Refuses a position from before the object was created or imported."""
+    if revision < page.created_revision:
+        raise BadRequest(
+            Reason.BAD_CURSOR,
+            f"the cursor is older than its object, which revision {page.created_revision} has "
+            "created or imported; starting again without it repeats every value",
+        )

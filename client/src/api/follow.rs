@@ -127,7 +127,8 @@ impl Follower {
     /// - `OTHER_CLUSTER` if the cursor or this `Follower` belongs to another cluster. After a restore, a recovery or a
     ///   fork, follow again from the stored cursor. If that cursor has seen writes that are gone, the refusal's field
     ///   `cursor` says where to resume, but a mirror must start again.
-    /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object.
+    /// - `BAD_CURSOR` if the cursor is malformed, or not one of this object; or if the cursor or this `Follower` is
+    ///   older than an import of the object. Starting again then repeats every value.
     /// - `UNKNOWN_OBJECT` if the object does not exist, or was removed.
     /// - `STALE_FENCE` if it comes from [`Turn::state`](crate::Turn::state), and the turn is over.
     pub async fn next(&mut self) -> Result<Batch, Error> {
@@ -153,10 +154,7 @@ impl Follower {
             let stepped = self.step().await;
             self.check_cluster()?;
             match stepped {
-                Err(error) if error.known_reason() == Some(Reason::Compacted) => {
-                    self.release();
-                    self.phase = Phase::Listing(Scan::default());
-                }
+                Err(error) if error.known_reason() == Some(Reason::Compacted) => self.list_again(),
                 Err(error @ Error::Unavailable { .. }) => {
                     if let Some(report) = outage.take() {
                         report(&error);
@@ -215,7 +213,8 @@ impl Follower {
                 if after.is_empty() {
                     self.scan(Scan::default(), first);
                 } else {
-                    let revision = cursors.revision_of(after, read_at(&first), &first.predecessors);
+                    let (created, newest) = (first.created_revision, read_at(&first));
+                    let revision = cursors.revision_of(after, created, newest, &first.predecessors);
                     self.watch_after(revision.map_err(|it| refusal(&it))?);
                 }
                 (self.cluster, self.cursors) = (Some(cluster.into()), Some(cursors));
@@ -223,12 +222,17 @@ impl Follower {
             Phase::Listing(scan) => {
                 let after = scan.keys.last().map_or("", String::as_str);
                 let page = self.reading.run(|| page(after, false)).await?;
+                let created = page.created_revision;
+                if (1..created).contains(&self.position) {
+                    return Err(refusal(&Refused::BeforeCreation { created }));
+                }
                 let scan = std::mem::take(scan);
                 self.scan(scan, page);
             }
             // A response has only whole revisions.
             Phase::Watching(watch) => {
                 watch.receive().await?;
+                let mut created = None;
                 for Change { revision, event } in
                     std::iter::from_fn(|| watch.take()).filter_map(change)
                 {
@@ -238,9 +242,16 @@ impl Follower {
                     } else if let Event::StateDeleted { name, .. } = event {
                         self.keys.remove(&name);
                         self.ready.push_back((revision, name, None));
+                    } else if let Event::ObjectCreated { .. } = event {
+                        created = Some(revision);
+                        break;
                     }
                 }
-                self.position = watch.revision();
+                self.position = created.map_or(watch.revision(), |created| created - 1);
+                // An import has brought the object back after a removal. The list tells whether that is refused.
+                if created.is_some() {
+                    self.list_again();
+                }
             }
         }
         if self.missing.as_ref().is_some_and(|it| it.keys.is_empty() || it.last <= self.position) {
@@ -275,6 +286,11 @@ impl Follower {
         self.watch_after(first);
     }
 
+    fn list_again(&mut self) {
+        self.release();
+        self.phase = Phase::Listing(Scan::default());
+    }
+
     fn watch_after(&mut self, revision: u64) {
         let values = WatchFilter::State { object: Some(self.object), name_prefix: String::new() };
         let watch = Watch::unopened(self.client.clone(), vec![filter(&values)], Some(revision + 1));
@@ -302,7 +318,7 @@ fn read_at(page: &ListStateResponse) -> u64 {
 fn refusal(refused: &Refused) -> Error {
     let message = refused.to_string();
     match refused {
-        Refused::Malformed(_) | Refused::OtherObject(_) => {
+        Refused::Malformed(_) | Refused::OtherObject(_) | Refused::BeforeCreation { .. } => {
             Error::refused(Reason::BadCursor, Code::InvalidArgument, message, &[])
         }
         Refused::OtherCluster { meant, present } => {

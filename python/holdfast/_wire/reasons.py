@@ -138,7 +138,7 @@ class Reason(str, enum.Enum):
     COMPACTED = "COMPACTED"
     """The requested changes are no longer available."""
     BAD_CURSOR = "BAD_CURSOR"
-    """The cursor is malformed, or belongs to another object."""
+    """The cursor is malformed, belongs to another object, or is older than an import of its object."""
     TOO_MANY_WATCHES = "TOO_MANY_WATCHES"
     """The connection has reached its limit of watches."""
     DUPLICATE_KEY = "DUPLICATE_KEY"

@@ -467,7 +467,7 @@ class ListStateRequest(_message.Message):
     def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., after_name: _Optional[str] = ..., limit: _Optional[int] = ..., prefix: _Optional[str] = ..., with_predecessors: bool = ...) -> None: ...
 
 class ListStateResponse(_message.Message):
-    __slots__ = ("header", "items", "more", "predecessors")
+    __slots__ = ("header", "items", "more", "predecessors", "created_revision")
     class PredecessorsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -479,11 +479,13 @@ class ListStateResponse(_message.Message):
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     PREDECESSORS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_REVISION_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     items: _containers.RepeatedCompositeFieldContainer[StateItem]
     more: bool
     predecessors: _containers.ScalarMap[str, int]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., items: _Optional[_Iterable[_Union[StateItem, _Mapping[str, _Any]]]] = ..., more: bool = ..., predecessors: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    created_revision: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., items: _Optional[_Iterable[_Union[StateItem, _Mapping[str, _Any]]]] = ..., more: bool = ..., predecessors: _Optional[_Mapping[str, int]] = ..., created_revision: _Optional[int] = ...) -> None: ...
 
 class ExportRequest(_message.Message):
     __slots__ = ("read", "namespace")

@@ -5,7 +5,9 @@ use anyhow::Context as _;
 use holdfast_client::{Follower, Row};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
 
-use crate::quick::http_api::shell;
+use crate::quick::http_api::{Caller, expect, shell};
+
+const WARNING: &str = "repeats every value";
 
 /// The next batch as text, and its cursor.
 async fn next(follower: &mut Follower) -> anyhow::Result<(String, String)> {
@@ -57,6 +59,44 @@ async fn a_gap_hides_only_overwritten_values_and_unknown_deletes() -> anyhow::Re
     client.removal().remove_object(object).await?;
     assert_eq!(next(&mut running).await?.0, "-b -c -d");
     assert_eq!(running.next().await.err().context("it goes on")?.reason(), Some("UNKNOWN_OBJECT"));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_consumer_goes_on_across_an_import_of_its_object() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (client, caller) = (cluster.client(), &Caller::of(&cluster, 0));
+    let state = client.state();
+    let object = state.get_object_id("o", "cli").await?;
+    state.set(object, "a", "42").await?;
+    let [mut with_history, mut without] = [(); 2].map(|()| state.follow(object, None));
+    let (_, cursor) = next(&mut with_history).await?;
+    next(&mut without).await?;
+    cluster.ok("state export @/rows")?;
+    client.removal().remove_object(object).await?;
+    cluster.ok("state import @/rows")?;
+
+    let is_refused = async |follower: &mut Follower| {
+        let error = tokio::time::timeout(HANG, follower.next()).await?.err().context("a batch")?;
+        assert_eq!(error.reason(), Some("BAD_CURSOR"));
+        assert!(error.to_string().contains(WARNING), "{error}");
+        anyhow::Ok(())
+    };
+    is_refused(&mut state.follow(object, Some(&cursor))).await?;
+    cluster.refused(&format!("state follow o --after {cursor}"), 2, "bad-request", WARNING)?;
+    let answer =
+        expect(caller, 400, &format!("GET /v1/state/follow?object=o&after={cursor}"), &[], "")?;
+    assert!(answer.body.contains("BAD_CURSOR") && answer.body.contains(WARNING), "{answer:?}");
+    assert_eq!(next(&mut with_history).await?.0, "-a");
+    is_refused(&mut with_history).await?;
+    cluster.stop(0).await?;
+    cluster.start_node(0)?;
+    is_refused(&mut without).await?;
+
+    // The first cursor has the revision of the import itself.
+    let (values, cursor) = next(&mut state.follow(object, None)).await?;
+    state.set(object, "b", "1").await?;
+    assert_eq!([values, next(&mut state.follow(object, Some(&cursor))).await?.0], ["a=42", "b=1"]);
     cluster.finish().await
 }
 

@@ -37,7 +37,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::lifetimes::{Lifetime, next_expiry_ms};
 pub use self::read::{
-    Found, Listed, Object, Page, get, get_many, list, list_objects, list_prefix, object_id,
+    Found, Listed, Object, Page, created_revision, get, get_many, list, list_objects, list_prefix,
+    object_id,
 };
 pub(crate) use self::remove::{
     first_object, object_key, remove_name, remove_within, stored_object,
@@ -294,9 +295,14 @@ impl Command {
 
     /// The key of the item that the command writes.
     pub(crate) fn item_key(&self) -> Option<Vec<u8>> {
+        self.item().map(item_key)
+    }
+
+    /// The item that the command writes.
+    pub(crate) fn item(&self) -> Option<ItemKey<'_>> {
         match self.action() {
             Action::Find(_) | Action::DeletePrefix(..) => None,
-            Action::Put(Put { item, .. }) | Action::Delete(item, _) => Some(item_key(item)),
+            Action::Put(Put { item, .. }) | Action::Delete(item, _) => Some(item),
         }
     }
 
@@ -383,7 +389,7 @@ pub(crate) fn import_object(
     if removing::has(txn.view(), namespace, id) {
         return Err(Refusal::BeingRemoved { what: format!("object {id}") }.into());
     }
-    let named = Named { name: name.to_owned(), class_name: class_name.to_owned() };
+    let named = Named::new(txn, name, class_name);
     if let Some(found) = OBJECTS.get(txn.view(), (namespace, id))? {
         let is_same = (&found.name, &found.class_name) == (&named.name, &named.class_name);
         let clash = || Clash(describe::spell_object(id, &found.name, &found.class_name));
@@ -407,7 +413,7 @@ pub(crate) fn find_object(view: View<'_>, names: (&str, &str, &str)) -> Result<O
 pub(crate) fn create_object(txn: &mut Txn<'_>, names: (&str, &str, &str)) -> Result<i64, Fault> {
     let ((namespace, name, class_name), id) = (names, Counter::Objects.next_id(txn)?);
     OBJECT_IDS.put(txn, names, &id)?;
-    let named = Named { name: name.to_owned(), class_name: class_name.to_owned() };
+    let named = Named::new(txn, name, class_name);
     OBJECTS.put(txn, (namespace, id), &named)?;
     Ok(id)
 }
@@ -491,7 +497,7 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
         let ((namespace, object), named) = row?;
         let id = object.cast_unsigned();
         let named = named.ok_or(Fault::Contradiction { what: "no row for object", id })?;
-        let Named { name, class_name } = named;
+        let Named { name, class_name, .. } = named;
         Ok(Event::ObjectCreated { namespace, object, name, class_name })
     });
     object.or_else(|| creators::event(key, value)).or_else(|| {

@@ -61,6 +61,11 @@ pub fn object_id(
     OBJECT_IDS.get(state.view(), (namespace, name, class_name))
 }
 
+/// The revision that created or imported an object; 0 if the object does not exist, or is older than feature level 8.
+pub fn created_revision(state: &State, namespace: &str, object: i64) -> Result<u64, Fault> {
+    Ok(OBJECTS.get(state.view(), (namespace, object))?.map_or(0, |named| named.created_revision))
+}
+
 /// Gets one value; `None` if the item or the object does not exist.
 pub fn get<'a>(
     state: &'a State,
@@ -107,7 +112,7 @@ pub fn list_objects(
 ) -> Result<Page<Object>, Fault> {
     let mut page = Page { items: Vec::new(), more: false };
     for row in OBJECTS.scan_after(state.view(), namespace, (namespace, after)) {
-        let ((_, id), Named { name, class_name }) = row?;
+        let ((_, id), Named { name, class_name, .. }) = row?;
         if removing::has(state.view(), namespace, id) {
             continue;
         }

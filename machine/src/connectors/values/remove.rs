@@ -46,7 +46,8 @@ pub(crate) fn remove_within(
 /// Removes the row that finds an object by name, unless the name has gone to a newer object.
 fn free_name(txn: &mut Txn<'_>, namespace: &str, id: i64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "no row for object", id: id.cast_unsigned() };
-    let Named { name, class_name } = OBJECTS.get(txn.view(), (namespace, id))?.ok_or(missing)?;
+    let Named { name, class_name, .. } =
+        OBJECTS.get(txn.view(), (namespace, id))?.ok_or(missing)?;
     let key = (namespace, name.as_str(), class_name.as_str());
     if OBJECT_IDS.get(txn.view(), key)? == Some(id) {
         OBJECT_IDS.delete(txn, key);
@@ -61,7 +62,7 @@ pub(crate) fn stored_object(
     id: i64,
 ) -> Result<Option<Object>, Fault> {
     let named = OBJECTS.get(view, (namespace, id))?;
-    Ok(named.map(|Named { name, class_name }| Object { id, name, class_name }))
+    Ok(named.map(|Named { name, class_name, .. }| Object { id, name, class_name }))
 }
 
 /// The lowest id that has a row in a namespace.

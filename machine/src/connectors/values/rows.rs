@@ -7,8 +7,8 @@ use crate::base::describe::spell_value;
 use crate::base::encoding::{self, CodecError, raw};
 use crate::base::fault::Fault;
 use crate::base::rows::Change;
-use crate::base::table::{Described, Table, Value, View};
-use crate::base::{Bytes, limits, removing};
+use crate::base::table::{Described, Table, Txn, Value, View};
+use crate::base::{Bytes, level, limits, removing};
 
 /// Objects by namespace and id.
 pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
@@ -19,20 +19,60 @@ pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new
 
 /// The version of an item's row that has a deadline before the fields of version 1.
 const EXPIRING_VERSION: u8 = 2;
+/// The version of an object's row that has the revision of its creation before the fields of version 1.
+const CREATED_VERSION: u8 = 2;
 
 /// The namespace, the object and the name of an item.
 pub(crate) type ItemKey<'a> = (&'a str, i64, &'a str);
 
-/// An object's name and class. Never changes.
-#[derive(Debug, Serialize, Deserialize)]
+/// An object's row. Never changes.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Named {
     pub(super) name: String,
     pub(super) class_name: String,
+    /// The revision that created or imported the row; 0 if that happened below [`level::OBJECT_REVISIONS`].
+    #[serde(skip)]
+    pub(super) created_revision: u64,
 }
 
+impl Named {
+    /// The row of an object that this step creates.
+    pub(super) fn new(txn: &Txn<'_>, name: &str, class_name: &str) -> Named {
+        let created_revision = if txn.level >= level::OBJECT_REVISIONS { txn.revision } else { 0 };
+        Named { name: name.to_owned(), class_name: class_name.to_owned(), created_revision }
+    }
+}
+
+impl std::fmt::Debug for Named {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut named = f.debug_struct("Named");
+        named.field("name", &self.name).field("class_name", &self.class_name);
+        if self.created_revision > 0 {
+            named.field("created_revision", &self.created_revision);
+        }
+        named.finish()
+    }
+}
+
+/// An object without a revision is stored in version 1, which nodes at every feature level read.
 impl Value for Named {
     const VERSION: u8 = 1;
     type At<'a> = Named;
+
+    fn encode(named: &Named) -> Result<Bytes, CodecError> {
+        match named.created_revision {
+            0 => encoding::encode_shared(Self::VERSION, named, Self::BYTES_MAX),
+            at => encoding::encode_shared(CREATED_VERSION, &(at, named), Self::BYTES_MAX),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self::At<'_>, CodecError> {
+        if bytes.first() == Some(&Self::VERSION) {
+            return encoding::decode(Self::VERSION, bytes, Self::BYTES_MAX);
+        }
+        let (created_revision, named) = encoding::decode(CREATED_VERSION, bytes, Self::BYTES_MAX)?;
+        Ok(Named { created_revision, ..named })
+    }
 }
 
 /// A value's row, rewritten by each write. Its `writer` and revision fields are used to detect a concurrent `Set`.
@@ -127,7 +167,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let mut objects = 0;
     for row in OBJECTS.scan_all(view) {
-        let ((namespace, id), Named { name, class_name }) = row?;
+        let ((namespace, id), Named { name, class_name, .. }) = row?;
         if removing::has(view, &namespace, id) {
             continue;
         }

@@ -265,7 +265,9 @@ pub(super) async fn list_state(
     let predecessors = request.with_predecessors.then(|| state.predecessors()).transpose();
     let predecessors = call.node.checked(predecessors)?.unwrap_or_default();
     let (header, more) = (call.header(&state), page.more);
-    call.sized(v1::ListStateResponse { header, items, more, predecessors })
+    let created_revision =
+        call.node.checked(values::created_revision(&state, &namespace, object))?;
+    call.sized(v1::ListStateResponse { header, items, more, predecessors, created_revision })
 }
 
 /// The lifetime that a request asks for. On the wire, 0 means none.

@@ -12,7 +12,7 @@ from concurrent.futures import CancelledError
 import pytest
 
 from holdfast import BadRequest, Compacted, NotFound, OtherCluster, aio, follow, state, watch
-from holdfast.transfer import ValueRow
+from holdfast.transfer import ObjectRow, ValueRow
 from tests.support.cluster import run_cluster, wait_until
 from tests.support.flavours import got, in_flavours
 from tests.support.scale import HANG
@@ -176,6 +176,28 @@ def test_changes_between_two_pages_after_a_gap_come_once(
 
     monkeypatch.setattr(follow.Follower, "_page", one_key_a_page)
     assert values(follower, 3) == [{"y": None}, {"z": b"1"}, {"z": None}]
+
+
+@pytest.mark.parametrize("has_history", [True, False])
+def test_no_consumer_goes_on_across_an_import_of_its_object(client, lose_history, has_history):
+    object_id = client.state.get_object_id("o", "O")
+    client.state.set(object_id, "a", b"42")
+    running = client.state.follow(object_id)
+    cursor = next(running).cursor
+    client.removal.remove_object(object_id)
+    client.state.import_rows([ObjectRow(object_id, "o", "O"), ValueRow(object_id, "a", b"42")])
+    if has_history:
+        assert next(running).values == {"a": None}
+    else:
+        lose_history()
+    for follower in (running, client.state.follow(object_id, cursor)):
+        with pytest.raises(BadRequest, match="repeats every value"):
+            follower.next(HANG)
+    with client.state.follow(object_id) as anew:
+        cursor = next(anew).cursor
+    with client.state.follow(object_id, cursor) as resumed:
+        client.state.set(object_id, "b", b"1")
+        assert next(resumed).values == {"b": b"1"}
 
 
 @in_flavours()

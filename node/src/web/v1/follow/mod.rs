@@ -27,7 +27,7 @@ use axum::extract::Request;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
-use holdfast_machine::State;
+use holdfast_machine::{State, values};
 use holdfast_proto::cursor::{Cursors, Refused};
 use holdfast_proto::v1::Reason;
 use holdfast_text::stray;
@@ -44,6 +44,8 @@ use crate::runtime;
 use follower::{Follower, Start};
 
 const START_AGAIN: &str = "follow without after and Last-Event-ID to get all present values again";
+const RESET: &str =
+    "drop what you have made of the old values, and follow without after and Last-Event-ID";
 const RESUME: &str = "store the member cursor, and follow after it; a mirror drops its copy, and follows without one";
 
 pub(super) async fn get(call: Call) -> Result<Response> {
@@ -103,8 +105,9 @@ fn start(call: &Call, cluster: &str, object: ObjectName, state: State) -> Result
         (Some(id), None) => backlog(id, state, 0),
         (Some(id), Some(cursor)) => {
             let cursors = Cursors::new(cluster, &call.namespace, id);
-            let after =
-                cursors.revision_of(&cursor, newest, &call.checked(state.predecessors())?)?;
+            let created = call.checked(values::created_revision(&state, &call.namespace, id))?;
+            let predecessors = call.checked(state.predecessors())?;
+            let after = cursors.revision_of(&cursor, created, newest, &predecessors)?;
             match call.node().applied.changes_behind(after, 0) {
                 Ok(_) => Ok(Start::History { id, after, newest }),
                 Err(_) => backlog(id, state, after),
@@ -132,6 +135,9 @@ impl From<Refused> for Error {
         match refused {
             Refused::Malformed(_) | Refused::OtherObject(_) => {
                 Error::malformed(StatusCode::BAD_REQUEST, Reason::BadCursor, cause, START_AGAIN)
+            }
+            Refused::BeforeCreation { .. } => {
+                Error::malformed(StatusCode::BAD_REQUEST, Reason::BadCursor, cause, RESET)
             }
             Refused::OtherCluster { .. } => gone(cause, START_AGAIN),
             Refused::Ahead { restored, .. } => gone(cause, RESUME).field("cursor", restored.into()),
