@@ -13,7 +13,7 @@ use holdfast_machine::{
 
 use crate::support::{Cluster, NAMESPACE};
 
-fn step(object: &str, class_name: &str, name: &str, action: Action) -> Step {
+pub(crate) fn step(object: &str, class_name: &str, name: &str, action: Action) -> Step {
     let object = Object::Named { name: object.to_owned(), class_name: class_name.to_owned() };
     Step { object, name: name.to_owned(), action }
 }
@@ -22,11 +22,11 @@ fn fences_max() -> usize {
     FENCES_MAX.try_into().expect("it is small")
 }
 
-fn put(bytes: usize) -> Action {
+pub(crate) fn put(bytes: usize) -> Action {
     Action::Put { value: vec![7; bytes].into(), expire_ms: None }
 }
 
-fn commit(steps: impl IntoIterator<Item = Step>) -> commits::Command {
+pub(crate) fn commit(steps: impl IntoIterator<Item = Step>) -> commits::Command {
     commits::Command { namespace: NAMESPACE.to_owned(), steps: steps.into_iter().collect() }
 }
 
@@ -45,7 +45,7 @@ fn largest(more: usize) -> commits::Command {
     }))
 }
 
-fn keyed(grants: Vec<Grant>, commit: commits::Command) -> Request {
+pub(crate) fn keyed(grants: Vec<Grant>, commit: commits::Command) -> Request {
     let key = Key::Named { hash: u64::MAX, request: [255; 16] };
     let write = keyed::Write::Commit(keyed::Commit { grants, commit });
     Request { origin: None, command: Command::Keyed(keyed::Command { key, owner: None, write }) }
@@ -157,7 +157,7 @@ fn the_outcome_of_as_many_failures_as_there_may_be_can_be_stored() {
 }
 
 #[test]
-fn puts_count_against_the_quota_whatever_else_the_commit_has() {
+fn puts_count_against_the_quota_and_uncertain_deletes_earn_nothing() {
     let mut cluster = Cluster::new();
     let first = commit([step("o", "c", "a", put(1000)), step("o", "c", "b", put(1000))]);
     assert_eq!(run(&mut cluster, first), Ok(vec![]));

@@ -2,6 +2,7 @@
 
 mod claim_limits;
 mod commit_limits;
+mod conditions;
 mod creator_limits;
 mod fence_limits;
 mod lifetime_limits;

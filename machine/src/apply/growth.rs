@@ -13,6 +13,7 @@
 //!   can be a few bytes too low when a replaced value's numeric fields need longer varints. Replacing a value has
 //!   growth 0 unless the new value is longer. Replacing a stored object counts the new object's full size, because the
 //!   new body is stored before the old body is removed.
+//! - What a commit frees counts only if it is certain; see `conditions.rs`.
 //! - Apply never checks growth, because the quota is not part of the replicated state machine.
 
 use crate::apply::entry::Request;
@@ -25,7 +26,10 @@ impl State {
     ///
     /// Returns 0 if a row cannot be read. The request is then proposed, and apply reports the fault.
     pub fn growth(&self, request: &Request) -> u64 {
-        request.command.growth(self.view()).unwrap_or(0)
+        match request.command.growth(self.view()) {
+            Ok(0) | Err(_) => 0,
+            Ok(added) => added.saturating_sub(self.freed_by(&request.command).unwrap_or(0)),
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Log entries, and the function that applies them to the rows.
 
 pub(crate) mod admit;
+mod conditions;
 pub(crate) mod connectors;
+mod displaced;
 pub(crate) mod entry;
 pub mod fences;
 pub(crate) mod growth;

@@ -178,7 +178,7 @@ impl Operation for Command {
         self.namespace.len() + self.bytes() + self.steps.len() * STEP_BYTES
     }
 
-    /// Deletes and shorter values earn nothing, so no commit can exchange old data for new at a full quota.
+    /// Counts only what the steps add. [`State::growth`](crate::State::growth) subtracts what they are certain to free.
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         let (mut bytes, mut created) = (0, BTreeSet::new());
         for Step { object, name, action } in &self.steps {

@@ -261,7 +261,7 @@ impl Command {
         self.comparisons.iter().map(|comparison| self.row_key(&comparison.key))
     }
 
-    fn row_key(&self, key: &[u8]) -> Vec<u8> {
+    pub(crate) fn row_key(&self, key: &[u8]) -> Vec<u8> {
         VARIABLES.key((self.namespace.as_str(), key))
     }
 }

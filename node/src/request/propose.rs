@@ -9,6 +9,7 @@
 //!   never applied if the term changes between its admission and its arrival at Raft.
 //! - Some requests need no log entry, such as an unchanged value or a conflicting transaction. They are answered only
 //!   after a quorum has confirmed the leader (a read barrier), and only if no write that they depend on is in flight.
+//! - A request whose condition fails gets that answer, even if the state has no space for its values.
 //! - No acknowledgement is sent after a sync has failed on this node.
 
 use std::collections::HashMap;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use holdfast_machine::{Admission, Entry, Refusal, Request, Response, limits};
+use holdfast_machine::{Admission, Entry, Refusal, Request, Response, State, limits};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -105,6 +106,8 @@ struct Pending {
     entries_before: u64,
     /// Whether the request must go through the Raft log, because answering it from the applied state has failed.
     through_log: bool,
+    /// Whether the request has waited for all earlier ones to be applied, because there was no space for it.
+    was_postponed: bool,
     answer: oneshot::Sender<Attempt>,
 }
 
@@ -152,8 +155,15 @@ impl Proposer {
         let only = self.attempts.enter(&request).await;
         let entries_before = self.counters.entries.load(Ordering::Relaxed);
         let turn = self.contention.take(&request).await;
-        let pending =
-            Pending { request, _permit: permit, only, entries_before, through_log: false, answer };
+        let pending = Pending {
+            request,
+            _permit: permit,
+            only,
+            entries_before,
+            through_log: false,
+            was_postponed: false,
+            answer,
+        };
         // The channel has capacity for every admitted request, so sending fails only when the node stops.
         let sent = self.queue.try_send(pending);
         sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
@@ -203,6 +213,9 @@ struct Open {
     keys: Vec<Vec<u8>>,
     admitted: Vec<Admitted>,
     attempts: Vec<OnlyAttempt>,
+    /// Requests that go back into the queue once the entry is applied.
+    postponed: Vec<Pending>,
+    /// The size of the requests, and of what they delete or replace.
     bytes: usize,
 }
 
@@ -239,7 +252,7 @@ impl Worker {
                 }
                 self.admit(pending, &mut open);
             }
-            if !open.requests.is_empty() {
+            if !open.requests.is_empty() || !open.postponed.is_empty() {
                 self.propose(open, &epoch, permit).await;
             }
         }
@@ -266,32 +279,55 @@ impl Worker {
                 let _ = pending.answer.send(Ok(response));
             }
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
-            Admission::Answer(_) | Admission::Propose => {
-                let demand = Demand::of(&pending.request, &state);
-                let reserved =
-                    |purpose, namespace: &str| self.applied.state().reserved(purpose, namespace);
-                match self.quota.admit(demand, || Used::of(&self.applied.state()), reserved) {
-                    Ok(admitted) => open.admitted.push(admitted),
-                    Err(refused) => {
-                        let failed =
-                            Failed::not_proposed(NotProposed::NoRoom(refused.no_room), refused);
-                        return fail_all(vec![pending.answer], &failed);
-                    }
+            Admission::Answer(response) => self.fit(pending, Some(response), &state, open),
+            Admission::Propose => self.fit(pending, None, &state, open),
+        }
+    }
+
+    /// Adds a request to the entry if there is space for it. `known` is its answer in `state`, if it changes nothing.
+    ///
+    /// A request that fails in `state` needs no space, but an earlier write may still make it succeed. So it is judged
+    /// again once this entry is applied.
+    fn fit(&self, mut pending: Pending, known: Option<Response>, state: &State, open: &mut Open) {
+        let admit = |demand: Demand<'_>| {
+            let reserved =
+                |purpose, namespace: &str| self.applied.state().reserved(purpose, namespace);
+            self.quota.admit(demand, || Used::of(&self.applied.state()), reserved)
+        };
+        let mut admitted = admit(Demand::of(&pending.request, state));
+        if admitted.is_err() {
+            if !pending.was_postponed {
+                if known.is_some() || state.fails(&pending.request) {
+                    return open.postponed.push(pending);
                 }
-                let touched = pending.request.touches();
-                if !touched.is_empty() {
-                    let mut keys = locked(&self.keys_in_flight);
-                    for key in &touched {
-                        *keys.entry(key.clone()).or_default() += 1;
-                    }
-                    open.keys.extend(touched);
-                }
-                open.bytes += pending.request.encoded_len_hint();
-                open.requests.push(pending.request);
-                open.attempts.extend(pending.only);
-                open.answers.push(pending.answer);
+            } else if let Some(response) = known {
+                // It is fine if the caller is gone: nothing was written.
+                let _ = pending.answer.send(Ok(response));
+                return;
+            } else if state.foreclose(&mut pending.request) {
+                admitted = admit(Demand::of(&pending.request, state).failing());
             }
         }
+        match admitted {
+            Ok(admitted) => open.admitted.push(admitted),
+            Err(refused) => {
+                self.quota.count(&refused);
+                let failed = Failed::not_proposed(NotProposed::NoRoom(refused.no_room), refused);
+                return fail_all(vec![pending.answer], &failed);
+            }
+        }
+        let touched = pending.request.touches();
+        if !touched.is_empty() {
+            let mut keys = locked(&self.keys_in_flight);
+            for key in &touched {
+                *keys.entry(key.clone()).or_default() += 1;
+            }
+            open.keys.extend(touched);
+        }
+        open.bytes += pending.request.encoded_len_hint() + state.displaced_bytes(&pending.request);
+        open.requests.push(pending.request);
+        open.attempts.extend(pending.only);
+        open.answers.push(pending.answer);
     }
 
     fn answer(
@@ -330,7 +366,7 @@ impl Worker {
     }
 
     async fn propose(&self, open: Open, epoch: &Epoch, permit: OwnedSemaphorePermit) {
-        let Open { requests, answers, keys, admitted, attempts, .. } = open;
+        let Open { requests, answers, keys, admitted, attempts, postponed, .. } = open;
         let number = self.counters.entries.fetch_add(1, Ordering::Relaxed) + 1;
         self.counters.requests.fetch_add(requests.len() as u64, Ordering::Relaxed);
         let entry = Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests };
@@ -338,6 +374,7 @@ impl Worker {
             Ok(bytes) => Bytes::from(bytes),
             Err(error) => {
                 fail_all(answers, &Failed::not_proposed(NotProposed::Overloaded, error));
+                resume(&self.requeue, postponed, false);
                 forget(&self.keys_in_flight, keys);
                 return;
             }
@@ -345,7 +382,7 @@ impl Worker {
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = self.raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
         let keys_in_flight = Arc::clone(&self.keys_in_flight);
-        let counters = Arc::clone(&self.counters);
+        let (counters, requeue) = (Arc::clone(&self.counters), self.requeue.clone());
         runtime::spawn(async move {
             let outcome = match sent {
                 Ok(()) => {
@@ -358,6 +395,7 @@ impl Worker {
             let replies = outcome.and_then(|result| {
                 result.map(|response| response.data.0).map_err(|error| failed(&error))
             });
+            resume(&requeue, postponed, replies.is_ok());
             match replies {
                 Ok(replies) => {
                     counters.committed.fetch_max(number, Ordering::Relaxed);
@@ -366,6 +404,15 @@ impl Worker {
                 Err(failed) => fail_all(answers, &failed),
             }
         });
+    }
+}
+
+/// Returns postponed requests to the queue.
+fn resume(queue: &mpsc::WeakSender<Pending>, postponed: Vec<Pending>, is_applied: bool) {
+    let Some(queue) = queue.upgrade() else { return };
+    for pending in postponed {
+        // The queue has capacity for every admitted request, so sending fails only when the node stops.
+        let _ = queue.try_send(Pending { was_postponed: is_applied, ..pending });
     }
 }
 

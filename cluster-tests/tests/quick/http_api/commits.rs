@@ -2,13 +2,16 @@
 // guarantee: state-commits, http-matches-openapi
 
 use anyhow::ensure;
+use futures::future::try_join_all;
+use holdfast_client::Step;
 use holdfast_cluster_tests::{Cluster, Options};
 use serde_json::{Value, json};
 
 use super::follow::Stream;
-use super::{Answer, Caller, expect};
+use super::{Answer, Caller, expect, routes};
 
 const COMMIT: &str = "POST /v1/state/commit?namespace=default";
+const UNMODIFIED: &str = "If-Unmodified-Since: Thu, 01 Jan 2015 00:00:00 GMT";
 
 fn commit(caller: &Caller, status: u16, headers: &[&str], body: &Value) -> anyhow::Result<Answer> {
     expect(caller, status, COMMIT, headers, &body.to_string())
@@ -97,6 +100,46 @@ fn it_adds_and_keeps_lifetimes(caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
+// guarantee: bounded-resources
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_that_has_filled_the_quota_is_worked_off() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let caller = &Caller::of(&cluster, 0);
+    let (job, result) = ("j".repeat(600_000), "r".repeat(1000));
+    let both = json!({ "steps": [put("jobs", "todo/1", &*job), put("jobs", "todo/2", &*job)] });
+    let revision = commit(caller, 200, &[], &both)?.json()?["revision"].take();
+    cluster.stop(0).await?;
+    cluster.start_node_with(0, &["--quota-bytes=1MiB".to_owned()])?;
+    cluster.leader().await?;
+
+    let del = |key: &str| json!({ "op": "del", "object": "jobs", "key": key });
+    let done = |key| put("jobs", key, &*result);
+    let expected = expects("jobs", "todo/1", revision.clone());
+    commit(caller, 507, &[], &json!({ "steps": [del("todo/1"), done("done/1")] }))?;
+    let moved = json!({ "steps": [expected, del("todo/1"), put("jobs", "redo/1", &*job)] });
+    commit(caller, 200, &[], &moved)?;
+    commit(caller, 412, &[], &moved)?;
+
+    let absent = json!({ "steps": [expects("jobs", "redo/1", "absent"), done("done/1")] });
+    let first = commit(caller, 412, &["Idempotency-Key: 1"], &absent)?;
+    let repeat = commit(caller, 412, &["Idempotency-Key: 1"], &absent)?;
+    ensure!(first.body == repeat.body && repeat.header("idempotent-replayed") == Some("true"));
+    let value = "PUT /v1/state?object=jobs&raw=true";
+    expect(caller, 412, &format!("{value}&key=redo/1"), &["If-None-Match: *"], &format!("{job}j"))?;
+    expect(caller, 412, &format!("{value}&key=new"), &["If-Match: *"], "1")?;
+    expect(caller, 507, &format!("{value}&key=new"), &["If-None-Match: *"], "1")?;
+    // Commits that overlap in one session go through the log too.
+    let (state, jobs) = (cluster.client().state(), ("jobs", "cli"));
+    let duplicate = [Step::expect(jobs, "redo/1", 0), Step::put_bytes(jobs, "new", "1")];
+    let answers = try_join_all((0..8).map(|_| state.commit(duplicate.clone()))).await?;
+    ensure!(answers.iter().all(|answer| !answer.committed), "{answers:?}");
+
+    let finished = [expects("jobs", "todo/2", revision), del("todo/2"), done("done/2")];
+    commit(caller, 200, &[], &json!({ "steps": finished }))?;
+    expect(caller, 201, &format!("{value}&key=new"), &["If-None-Match: *"], "1")?;
+    cluster.finish().await
+}
+
 // guarantee: fenced-locks
 #[tokio::test(flavor = "multi_thread")]
 async fn it_needs_all_its_grants() -> anyhow::Result<()> {
@@ -174,6 +217,17 @@ async fn bad_input_changes_nothing_and_the_limits_can_be_reached() -> anyhow::Re
         ("65 fences", fences(vec![lock; 65].into())),
     ] {
         refuses(400, cause, &body)?;
+    }
+    let body = json!({ "steps": [put("o", "k", 1)] });
+    for condition in ["If-Match: \"1\"", "If-None-Match: *", UNMODIFIED] {
+        ensure!(commit(caller, 400, &[condition], &body)?.body.contains("op expect"));
+        for (method, path) in routes()? {
+            if path != "/v1/state" || condition == UNMODIFIED {
+                let answer = caller.ask(&format!("{method} {path}"), &[condition], "")?;
+                answer.refusal(400)?;
+                ensure!(answer.body.contains("does not evaluate if-"), "{answer:?}");
+            }
+        }
     }
     // A step has 7 bytes of names, and 2 of quotes.
     let puts = |count: usize, bytes: usize| {

@@ -75,7 +75,7 @@ impl Prefix {
         Ok(PrefixOutcome::Progress(progress))
     }
 
-    fn step(&self, up_to_revision: u64) -> prefix::Step {
+    pub(crate) fn step(&self, up_to_revision: u64) -> prefix::Step {
         let (prefix, after_name) = (self.prefix.clone(), self.after_name.clone());
         prefix::Step { prefix, up_to_revision, after_name }
     }

@@ -16,7 +16,7 @@ use super::lifetimes;
 use super::rows::{ITEMS, Item};
 use crate::base::encoding::Beginning;
 use crate::base::fault::Fault;
-use crate::base::limits::{PREFIX_ROWS_PER_STEP_MAX, REMOVED_ROW_BYTES};
+use crate::base::limits::{BATCH_BYTES_MAX, PREFIX_ROWS_PER_STEP_MAX, REMOVED_ROW_BYTES};
 use crate::base::refusal::{Field, Refusal, check_name};
 use crate::base::table::{Txn, View};
 
@@ -82,6 +82,24 @@ impl Step {
             ITEMS.delete(txn, item);
         }
         Ok(Progress { deleted: old.len() as u64, more, up_to_revision, after_name })
+    }
+
+    /// The step's work in bytes, where each row counts as at least [`REMOVED_ROW_BYTES`]. The count stops once it fills
+    /// a batch, so it costs little beside the step.
+    pub(crate) fn work_bytes(
+        &self,
+        view: View<'_>,
+        (namespace, object): (&str, i64),
+    ) -> Result<usize, Fault> {
+        let leading = (namespace, object, Beginning(self.prefix.as_bytes()));
+        let mut bytes = 0;
+        for row in ITEMS.scan_after(view, leading, (namespace, object, self.after_name.as_str())) {
+            bytes += REMOVED_ROW_BYTES + row?.1.value.len() as u64;
+            if bytes > BATCH_BYTES_MAX as u64 {
+                break;
+            }
+        }
+        Ok(bytes.try_into().unwrap_or(usize::MAX))
     }
 
     /// Calls `each` with the name and the row of each value that the step examines. Returns whether more follow.

@@ -25,6 +25,11 @@ impl<'a> Demand<'a> {
         let stores = growth > 0 || overwritten.is_some();
         Demand { growth, bytes, stores, purpose: state.purpose(request) }
     }
+
+    /// The demand of the same request once it is certain to fail. It still takes space in the log.
+    pub(crate) fn failing(self) -> Demand<'a> {
+        Demand { growth: 0, ..self }
+    }
 }
 
 /// For a command that writes a value or a variable, returns how many bytes of the old value are rewritten.

@@ -221,14 +221,14 @@ impl Quota {
         let (Demand { growth, purpose, .. }, sums) = (demand, Arc::clone(&self.sums));
         let ration = match (self.refusal(growth, used), purpose) {
             (None, _) => None,
-            (Some(no_room), None) => return Err(self.refuse(no_room, None)),
+            (Some(no_room), None) => return Err(Refused { no_room, spent: None }),
             (Some(no_room), Some(purpose)) => {
                 let ration = self.rations.admit(purpose, growth, reserved);
-                Some(ration.map_err(|spent| self.refuse(no_room, Some(spent)))?)
+                Some(ration.map_err(|spent| Refused { no_room, spent: Some(spent) })?)
             }
         };
         let reserve = &mut locked(&self.disks).reserve;
-        let cost = reserve.admit(demand).map_err(|no_room| self.refuse(no_room, None))?;
+        let cost = reserve.admit(demand).map_err(|no_room| Refused { no_room, spent: None })?;
         if reserve.is_look_due() {
             self.look_soon.notify_one();
         }
@@ -256,15 +256,15 @@ impl Quota {
         (actual >= allowed).then_some(NoRoom::Memory { actual, asked, allowed })
     }
 
-    fn refuse(&self, no_room: NoRoom, spent: Option<Spent>) -> Refused {
-        let counter = match no_room {
+    /// Counts a refusal that a caller gets.
+    pub(crate) fn count(&self, refused: &Refused) {
+        let counter = match refused.no_room {
             NoRoom::Quota { .. } | NoRoom::Memory { .. } => &self.refused_quota,
             NoRoom::Disk { .. } | NoRoom::Inodes { .. } | NoRoom::Backlog { .. } => {
                 &self.refused_disk
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        Refused { no_room, spent }
     }
 
     /// Records the free space on this node's disk.
@@ -449,10 +449,19 @@ mod tests {
             self.note_free(1, free_bytes, u64::MAX, 0)
         }
 
+        fn admit_or_count(
+            &self,
+            demand: Demand<'_>,
+            used: impl FnOnce() -> Used,
+            reserved: impl FnOnce(Purpose, &str) -> Reserved,
+        ) -> Result<Admitted, Refused> {
+            self.admit(demand, used, reserved).inspect_err(|refused| self.count(refused))
+        }
+
         fn admit_growth(&self, growth: u64, state_bytes: fn() -> u64) -> Result<Admitted, NoRoom> {
             let demand = Demand { growth, bytes: 0, stores: false, purpose: None };
             let used = || Used { bytes: state_bytes(), memory_bytes: 0 };
-            self.admit(demand, used, |_, _| Reserved::default()).map_err(|it| it.no_room)
+            self.admit_or_count(demand, used, |_, _| Reserved::default()).map_err(|it| it.no_room)
         }
     }
 
@@ -467,7 +476,7 @@ mod tests {
             let other = |node| Space { node, free_bytes, is_low: free_bytes < floor, ..own };
             quota.note_voters(Some((&[own, other(2), other(3)], 3)), 0);
             let admit = |demand, own| {
-                quota.admit(
+                quota.admit_or_count(
                     demand,
                     || Used { bytes: state_bytes, memory_bytes: 0 },
                     |_, _| Reserved { own, all: own },
@@ -509,7 +518,10 @@ mod tests {
         let admit = |growth, purpose, memory_bytes| {
             let demand = Demand { growth, bytes: 0, stores: true, purpose };
             let used = || Used { bytes: 100, memory_bytes };
-            quota.admit(demand, used, |_, _| Reserved::default()).map(drop).map_err(|it| it.no_room)
+            quota
+                .admit_or_count(demand, used, |_, _| Reserved::default())
+                .map(drop)
+                .map_err(|it| it.no_room)
         };
         assert_eq!(admit(1, None, 499), Ok(()));
         assert_eq!(
@@ -575,7 +587,7 @@ mod tests {
         let floor = 64 << 20;
         let quota = Quota::new(u64::MAX, floor);
         let overwrite = Demand { growth: 0, bytes: 1, stores: true, purpose: None };
-        let admit = || quota.admit(overwrite, Used::default, |_, _| Reserved::default());
+        let admit = || quota.admit_or_count(overwrite, Used::default, |_, _| Reserved::default());
         for (own_free, is_admitted) in [(floor, true), (floor - 1, false)] {
             let own = quota.note_bytes(own_free);
             let full = Space { node: 3, free_bytes: 0, is_low: true, ..own };
