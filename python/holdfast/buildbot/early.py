@@ -24,6 +24,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, Callable
 
+import sqlalchemy as sa
 from buildbot import config
 from buildbot.config.master import MasterConfig
 from buildbot.db.model import Model
@@ -135,5 +136,8 @@ async def _replace(manager: Any, before: Any, service: Any) -> None:
         await before.disownServiceParent()
     kind = type(service)
     name = f"{kind.__module__}.{kind.__name__}"
+    if not service.is_shared:
+        known = sa.select(Model.objects.c.id).filter_by(name=service.name, class_name=name)
+        service.has_run_before = bool(await manager.master.db.pool.do(lambda x: x.scalar(known)))
     service.objectid = await manager.master.db.state.getObjectId(service.name, name)
     await service.setServiceParent(manager)

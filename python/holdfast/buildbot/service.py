@@ -1,4 +1,4 @@
-"""The plugin: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480')]``.
+"""The plugin: ``c['services'] = [util.Holdfast('ci-1:7480,ci-2:7480,ci-3:7480', standby=True)]``.
 
 This module checks the settings and starts the layout that they select: :mod:`.separate` for a
 database on each master, :mod:`.shared` for one database.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import os
+from collections import Counter
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, Callable, ClassVar, Literal
 
@@ -25,14 +26,16 @@ from holdfast.buildbot.adapter.parts import Use
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core import versions
 from holdfast.buildbot.core.cluster import Plugin
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.core.stopping import keep_states_in_order
+from holdfast.buildbot.polling.pollers import can_catch_up
 from holdfast.buildbot.separate.checkpoints.settings import check_change, choose, conflicts
 from holdfast.buildbot.separate.layout import Separate
 from holdfast.buildbot.shared import pitfalls
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from buildbot.master import BuildMaster
 
@@ -42,6 +45,15 @@ NAME_BYTES_MAX = 1024
 LEASE_MIN_S = 0.5
 LEASE_MAX_S = 86_400.0
 GRACE_MAX_S = 86_400
+_NO_SHARE = """say what the masters share, with one of these arguments:
+    share={}: one master at a time polls these change sources, and builds what it finds
+    share=[]: each master polls and builds for itself
+    standby=True: one master does all the work, and another one takes it over"""
+_NO_SOURCE = "share names {!r}, which is not in c['change_source']; it can name {}"
+_CANNOT_SHARE = (
+    "share names {!r}, which cannot catch up on what it misses during a handover; "
+    "remove it from share, or give a GerritChangeSource an http_url"
+)
 
 
 class Holdfast(BuildbotService, Plugin):
@@ -65,9 +77,12 @@ class Holdfast(BuildbotService, Plugin):
         poll_limit: a change source moves to another master when a poll has run for this many
             seconds; allow for a first clone. None: it is reported after 600 seconds. With
             separate databases and no standby, it then also moves if another master waits for it.
-        database: ``'separate'`` if each master has its own database; the masters then share their
-            change sources. ``'shared'`` if all use one database; schedulers and builds then fail
-            over, too.
+        database: ``'separate'`` if each master has its own database; the masters then share the
+            change sources in ``share``. ``'shared'`` if all use one database; schedulers and builds
+            then fail over, too.
+        share: the names of the change sources that the masters have in common, whose schedulers and
+            builders must be copies too. Any other source runs as without the plugin. Required with
+            separate databases and no standby, where it may be empty, and refused otherwise.
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
             after its lease has ended, in seconds: 0 to 86,400. None: 120. With a standby: the
             longest wait for the commands of a dead master.
@@ -92,7 +107,6 @@ class Holdfast(BuildbotService, Plugin):
 
     name = "Holdfast"
     compare_attrs: ClassVar[Sequence[str]] = ("name", *adapter.services.ARGUMENTS)
-    is_shared = False
     layout: Separate | Shared | None = None
 
     def checkConfig(  # noqa: N802
@@ -106,6 +120,7 @@ class Holdfast(BuildbotService, Plugin):
         watchdog: float = 60.0,
         poll_limit: float | None = None,
         database: str = "separate",
+        share: Sequence[str] | None = None,
         build_grace: float | None = None,
         resume: Sequence[str] = (),
         repeatable: Sequence[str | type] = (),
@@ -135,6 +150,8 @@ class Holdfast(BuildbotService, Plugin):
         _check_standby(database, standby, preferred)
         self.preferred = preferred
         self.is_shared = database == "shared"
+        self._has_share = share is not None
+        self.share = frozenset(map(without_logins, _listed("share", share)))
         self.resumed_builders = _listed("resume", resume)
         self.repeatable = _listed("repeatable", repeatable, "names or step classes", _names_steps)
         self.everywhere = _listed("everywhere", everywhere)
@@ -170,13 +187,33 @@ class Holdfast(BuildbotService, Plugin):
         lack = guards.complaint(use, sources)
         if lack is not None:
             config.error(f"Holdfast: {lack}")
+        for complaint in self._check_share(sources):
+            config.error(f"Holdfast: {complaint}")
         for source in sources:
             size = len(source.name.encode())
             if size > NAME_BYTES_MAX:
                 config.error(
                     f"Holdfast: the name of a change source has {size:,} bytes; the limit is "
-                    f"{NAME_BYTES_MAX:,}: {source.name[:60]!r}…"
+                    f"{NAME_BYTES_MAX:,}: {without_logins(source.name)[:60]!r}…"
                 )
+
+    def _check_share(self, sources: Sequence[Any]) -> Iterator[str]:
+        has_standby = self.settings().standby
+        names = [without_logins(one.name) for one in sources]
+        sharable = sorted({name for name, one in zip(names, sources) if can_catch_up(one)})
+        if self.is_shared or has_standby:
+            if self._has_share:
+                yield "share is for a database for each master and no standby; remove it"
+        elif not self._has_share:
+            yield _NO_SHARE.format(sharable or ["NAME"])
+        else:
+            for name in sorted(self.share.difference(sharable)):
+                yield (_CANNOT_SHARE if name in names else _NO_SOURCE).format(name, sharable)
+        # Buildbot itself refuses equal names.
+        spellings = Counter(map(without_logins, {one.name for one in sources}))
+        for name in sorted(name for name in spellings if spellings[name] > 1):
+            if not self.is_shared and (has_standby or name in self.share):
+                yield f"two change sources have the name {name!r} but for a login; rename one"
 
     def reconfigService(self, *args: Any, **kwargs: Any) -> defer.Deferred[None]:  # noqa: N802
         """Applies new settings. Only the shared layout can change settings while running."""
@@ -307,7 +344,9 @@ def _listed(
     if _is_list_of(entries, fits):
         return frozenset(entries)
     if entries is not None:
-        config.error(f"Holdfast: {setting} must be a list of {form}, is {entries!r:.80}")
+        config.error(
+            f"Holdfast: {setting} must be a list of {form}, is {without_logins(repr(entries)):.80}"
+        )
     return frozenset()
 
 

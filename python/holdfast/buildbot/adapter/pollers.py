@@ -7,6 +7,7 @@ from typing import Any
 from buildbot.changes import bitbucket, gerritchangesource, github
 
 from holdfast.buildbot.adapter.parts import Hook, Part, Use
+from holdfast.buildbot.adapter.services import arguments_of
 
 _POLLING = Part("buildbot.changes.base:ReconfigurablePollingChangeSource")
 _BITBUCKET = Part("buildbot.changes.bitbucket:BitbucketPullrequestPoller")
@@ -86,7 +87,8 @@ def gerrit_starters(source: Any) -> list[tuple[Any, Hook]]:
 @_GERRIT.uses(Use.POLLER, "_poll_connector")
 def gerrit_has_log(source: Any) -> bool:
     """Whether a change source has ``http_url``, where it reads the events that it has missed."""
-    return source._poll_connector is not None
+    # The connector is made when the change source starts.
+    return source._poll_connector is not None or bool(arguments_of(source)[1].get("http_url"))
 
 
 @_GERRIT.uses(Use.POLLER, "_oid")

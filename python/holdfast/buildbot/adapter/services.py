@@ -21,10 +21,7 @@ STOP = Part("buildbot.util.service:AsyncMultiService").hook(Use.ALWAYS, "stopSer
 CONFIGURED = _MANAGER.hook(Use.ALWAYS, "get_service_config(new_config)")
 """A standby leaves out the services that run only on the active master."""
 RECONFIGURE = _MANAGER.hook(Use.ALWAYS, "reconfigServiceWithBuildbotConfig(new_config)")
-"""Buildbot starts services in any order, but the plugin must be the first.
-
-A change source with other settings needs another claim.
-"""
+"""Buildbot starts services in any order, but the plugin must be the first."""
 IRC_CONNECTING = _IRC.hook(Use.SHARED, "startedConnecting(connector)")
 """The factory keeps no handle of a reconnection that it has already scheduled."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.errors import Reason, Refused
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ class ClaimLost(Refused):
     """This master does not own the change source, so nothing was changed."""
 
     def __init__(self, source: str) -> None:
+        source = without_logins(source)
         message = f"this master no longer owns change source {source!r}"
         super().__init__(Reason.CLAIM_LOST, message, {"source": source})
 

@@ -6,34 +6,36 @@ seconds. A thread of the client library renews the lease.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
 import socket
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
 from holdfast._engine.credential import namespace_of, path_of
-from holdfast._wire import calls, changesources_pb2
+from holdfast._wire import calls, changesources_pb2, masters_pb2
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core import connection_lease
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.timers import steady
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.client import Client
-from holdfast.errors import AccessDenied, HoldfastError, Refused
+from holdfast.errors import AccessDenied, HoldfastError, NotFound, Refused
 from holdfast.instance import Instance, Origin
 from holdfast.lease import LeaseHolder, Loss
-from holdfast.masters import Master, Masters
+from holdfast.masters import Masters
+from holdfast.removal import Removal
 from holdfast.state import State
 from holdfast.twisted import deferred_of
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Callable, Coroutine, Mapping, Sequence
 
     from buildbot.master import BuildMaster
 
@@ -76,22 +78,37 @@ class ClusterSettings:
     database: str = "separate"
     build_grace: float = 120.0
     standby: bool = False
+    share: frozenset[str] = frozenset()
+    """The names of the shared change sources, without logins."""
     supervision: Supervision | None = None
     is_embedded: bool = False
     """Whether the cluster is the supervisor's own node."""
 
 
+class Position(NamedTuple):
+    """A revision of one cluster."""
+
+    cluster: str
+    revision: int
+
+
 class Plugin:
     """Marks the plugin among the services of a configuration."""
 
+    is_shared = False
+    """Whether the masters have one database."""
     everywhere: frozenset[str] = frozenset()
     """The services that also run on a standby."""
     repeatable: frozenset[str | type] = frozenset()
     """The steps that the site has marked as repeatable."""
     preferred: str | Literal[False] | None = None
     """The master that should have the role, if each has its own database."""
+    share: frozenset[str] = frozenset()
+    """See :class:`ClusterSettings`."""
     supervision: Supervision | None = None
     """Set if ``holdfast-buildbot`` has started the master."""
+    has_run_before = False
+    """With a database for each master: whether this database has had the plugin before."""
 
     def settings(self) -> ClusterSettings:
         """The arguments, with their defaults."""
@@ -100,6 +117,7 @@ class Plugin:
         # A change of these needs no new lease.
         for name in ("everywhere", "repeatable", "resume", "silence", "preferred"):
             given.pop(name, None)
+        given["share"] = self.share
         if self.supervision is not None:
             given.setdefault("watchdog", self.supervision.watchdog_s)
         elif given.get("standby"):
@@ -207,9 +225,20 @@ class Cluster:
         """Returns the cluster's id of a change source, which is created if necessary."""
         return self._deferred(self._sources.find_id(name))
 
-    def masters(self) -> Deferred[list[Master]]:
-        """Lists the masters of the namespace."""
-        return self._deferred(Masters(self._context).list_masters())
+    async def other_statuses(self) -> dict[str, dict[str, Any]]:
+        """Returns the last status of each other master that has stored one, even if it is down."""
+        found = {}
+        for one in await self._deferred(Masters(self._context).list_masters()):
+            told = (await self.read_object(one.name, MASTER_CLASS)).get(STATUS_KEY)
+            if told is not None and one.name != self.master_name:
+                found[one.name] = json.loads(told.value)
+        return found
+
+    async def position(self) -> Position:
+        """Returns the cluster's current revision."""
+        request = masters_pb2.ListMastersRequest(namespace=self._context.namespace)
+        header = (await self._deferred(self._context.read(calls.LIST_MASTERS, request))).header
+        return Position(header.cluster_id, header.revision)
 
     def hold_claim(
         self, lease: LeaseHolder, source_id: int, queued: Callable[[], None]
@@ -297,6 +326,41 @@ class Cluster:
     async def list_keys(self, object_id: int) -> list[str]:
         """Lists the keys of an object."""
         return [item.name for item in await self.list_values(object_id)]
+
+    async def read_object(self, name: str, class_name: str) -> dict[str, StateItem]:
+        """Returns the values of an object by key, and does not create the object."""
+        found = await self._deferred(self._state.find_object_id(name, class_name))
+        return {} if found is None else {one.name: one for one in await self.list_values(found)}
+
+    async def replace_object(self, name: str, kind: str, items: Mapping[str, StateItem]) -> None:
+        """Gives an object exactly these values, one at a time and without a fence."""
+        present = await self.read_object(name, kind)
+        if present or items:
+            found = await self.find_object_id(name, kind)
+            for key, item in items.items():
+                await self.replace_value(found, key, item.value, None)
+            for key in present.keys() - items.keys():
+                await self.delete_value(found, key, None)
+
+    async def remove_names(self, starts: tuple[str, ...], lists: Sequence[tuple[str, str]]) -> None:
+        """Removes the change sources and objects whose names start so, and such keys of ``lists``.
+
+        Raises:
+            Refused: a master owns or awaits one of the change sources.
+        """
+        removal = Removal(self._context)
+        for source in await self._deferred(self._sources.list_changesources()):
+            if source.name.startswith(starts):
+                with contextlib.suppress(NotFound):
+                    await self._deferred(removal.remove_changesource(source.id))
+        for one in await self._deferred(self._state.list_objects()):
+            if one.name.startswith(starts):
+                with contextlib.suppress(NotFound):
+                    await self._deferred(removal.remove_object(one.id, force=True))
+            elif (one.name, one.class_name) in lists:
+                for key in await self.list_keys(one.id):
+                    if key.startswith(starts):
+                        await self.delete_value(one.id, key, None)
 
     def _deferred(
         self, operation: Coroutine[Any, Any, T], undo: Callable[[T], object] | None = None

@@ -15,6 +15,7 @@ from typing import Any
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.definitions import Walk, masking
+from holdfast.buildbot.core.logins import without_logins
 
 Digests = dict[str, str]
 """The digests of a configuration's parts, by the names that users see."""
@@ -24,7 +25,6 @@ VERSION = 3
 NAMED_MAX = 3
 """How many differences a sentence names."""
 _LOCAL = ("port", "masterFQDN")
-_DOING = ("factory", "env", "properties", "defaultProperties")
 _UNORDERED = ("workernames", "builderNames", "tags")
 """Sites often make these lists from sets, whose order differs in each process."""
 
@@ -48,26 +48,9 @@ def digests_of(config: Any, salt: str, directory: str, host: str) -> Digests:
 
     An object that several parts share is included only in the first part's digest.
     """
-    return _digests(_parts(config), config, salt, directory, host)
-
-
-def digest_of_build(
-    config: Any, builders: set[str], schedulers: list[str], directory: str, host: str
-) -> str:
-    """Digests what some builders and schedulers do, wherever their workers are. Blocks."""
-    found = {one.name: vars(one) for one in config.builders if one.name in builders}
-    does = {name: [one[part] for part in _DOING] for name, one in found.items()}
-    asking = [_arguments(config.schedulers[one]) for one in schedulers if one in config.schedulers]
-    parts = [("", [does, asking, config.properties.asDict()])]
-    return _digests(parts, config, "", directory, host)[""]
-
-
-def _digests(
-    parts: list[tuple[str, Any]], config: Any, salt: str, directory: str, host: str
-) -> Digests:
     walk, found = Walk(masking(config.workers)), {}
-    for its_name, root in parts:
-        name, digest = _without(directory, its_name), hashlib.sha256(salt.encode())
+    for its_name, root in _parts(config):
+        name, digest = _without(directory, without_logins(its_name)), hashlib.sha256(salt.encode())
         for part in walk.through(root, name):
             if isinstance(part, (str, PurePath)):
                 label = "" if part == host else _without(directory, str(part))

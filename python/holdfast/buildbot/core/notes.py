@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.outage import cause_of, is_outage
 
 if TYPE_CHECKING:
@@ -20,11 +21,12 @@ _MARK = "holdfast"
 
 def note(text: str) -> None:
     """Logs a line for operators."""
-    _log.info("{text}", text=text, log_system=_MARK)
+    _log.info("{text}", text=without_logins(text), log_system=_MARK)
 
 
 def note_error(error: BaseException, doing: str) -> None:
     """Logs an error of the site's code, always with its traceback."""
+    doing = without_logins(doing)
     _log.failure("while {doing}", Failure(error), doing=doing, log_system=_MARK)  # type: ignore[no-untyped-call]
 
 
@@ -35,6 +37,6 @@ def note_failure(deferred: Deferred[Any], doing: str) -> None:
         if failure.value is not None and is_outage(failure.value):
             note(f"the database has failed while {doing}: {cause_of(failure.value)}")
         elif not isinstance(failure.value, CancelledError):
-            _log.failure("while {doing}", failure, doing=doing, log_system=_MARK)
+            _log.failure("while {doing}", failure, doing=without_logins(doing), log_system=_MARK)
 
     deferred.addErrback(noted)

@@ -24,6 +24,7 @@ from holdfast.buildbot.core.claim import Claim
 from holdfast.buildbot.core.cluster import RETRY_S
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.outage import is_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.errors import (
     AccessDenied,
@@ -55,12 +56,12 @@ class Owner(Protocol):
 
 
 class Names(Protocol):
-    """Says under which name a change source is claimed. A ``HoldfastError`` causes a retry."""
+    """Says under which name a change source is claimed. An outage causes a retry."""
 
     async def choose(self, source: str) -> str:
         """Returns the name for which to queue."""
 
-    async def confirm(self, source: str, held: HeldClaim) -> bool:
+    async def confirm(self, source: str) -> bool:
         """Prepares the use of a granted claim; returns False if it is no longer the right one."""
 
 
@@ -366,7 +367,9 @@ class Ownership:
             except Refused as error:
                 note(f"no place in the queue for {wish.source!r}: {error}")
                 pause = REFUSED_S
-            except HoldfastError as error:
+            except Exception as error:
+                if not (isinstance(error, HoldfastError) or is_outage(error)):
+                    raise
                 note(f"not in the queue for {wish.source!r} yet, retrying: {error}")
             await task.deferLater(steady(self._cluster.reactor), pause)
         return None
@@ -378,10 +381,11 @@ class Ownership:
         held = await self._cluster.hold_claim(lease, source_id, wish.answer)
         is_right = False
         try:
-            is_right = names is None or await names.confirm(wish.source, held)
+            is_right = names is None or await names.confirm(wish.source)
         finally:
             if not is_right:
                 held.give_up()
+                wish.answer()
         return held
 
 

@@ -21,6 +21,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.timers import steady
 from holdfast.errors import HoldfastError, Refused
@@ -77,7 +78,7 @@ class PollRequests:
 
         def force_anywhere(*args: Any, **kwargs: Any) -> Any:
             if not _is_polling(service):
-                self._unsent[service.name] = None
+                self._unsent[without_logins(service.name)] = None
                 self._send()
             return force(*args, **kwargs)
 
@@ -113,14 +114,20 @@ class PollRequests:
         """Polls for the requests that this master can serve now."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        for source in self._waiting.keys() & self._services.keys():
-            service, force, _ = self._services[source]
+        pollers = [(key, *one[:2]) for key in self._waiting for one in self._pollers(key)]
+        for key, service, force in pollers:
             if _is_polling(service):
-                self._unsent.setdefault(source, self._waiting.pop(source))
-                note_failure(defer.maybeDeferred(force), f"polling {source!r} on request")
+                if key in self._waiting:
+                    self._unsent.setdefault(key, self._waiting.pop(key))
+                note_failure(defer.maybeDeferred(force), f"polling {key!r} on request")
                 self._send()
-        if self._waiting.keys() & self._services.keys():
+        if any(key in self._waiting for key, _, _ in pollers):
             self._timer = self._clock.callLater(LOOK_S, self._serve)
+
+    def _pollers(self, key: str) -> list[tuple[Any, Callable[[], Any], Patches]]:
+        """The names of several pollers may differ only in the login, which a key leaves out."""
+        name = without_logins(key)
+        return [one for source, one in self._services.items() if without_logins(source) == name]
 
     def _send(self) -> None:
         if self._watching is not None and (self._sending is None or self._sending.called):

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.cluster import BRIEF_S
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import is_sites_error
 from holdfast.buildbot.core.timers import steady
@@ -77,7 +78,7 @@ class PollTimes:
     """
 
     def __init__(
-        self, cluster: Cluster, limit: float | None, name_of: Callable[[str], str] = str
+        self, cluster: Cluster, limit: float | None, name_of: Callable[[str], str] = without_logins
     ) -> None:
         self._name_of = name_of
         self._cluster = cluster

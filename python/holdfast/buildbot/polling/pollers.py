@@ -30,14 +30,17 @@ from buildbot.changes.github import GitHubPullrequestPoller
 from buildbot.changes.gitpoller import GitError, GitPoller
 from buildbot.changes.hgpoller import HgPoller
 from buildbot.changes.p4poller import P4Source
+from buildbot.changes.pb import PBChangeSource
 from buildbot.changes.svnpoller import SVNPoller
 from buildbot.util import runprocess
+from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import task
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_our_outage
 from holdfast.buildbot.core.timers import steady
@@ -48,7 +51,6 @@ from holdfast.errors import HoldfastError
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from buildbot.util.service import ClusteredBuildbotService
     from twisted.python.failure import Failure
 
     from holdfast.buildbot.adapter.parts import Hook
@@ -86,9 +88,6 @@ class Poller:
 
     async def polled(self) -> None:
         """Called after a poll in which nothing was refused."""
-
-    def moved(self) -> None:
-        """Called when the change source may continue from the progress of other settings."""
 
     def receivers(self) -> list[tuple[Any, Hook]]:
         """Returns the callbacks that handle events and store progress, as object and hook."""
@@ -337,7 +336,6 @@ class _Numbered(Poller):
         # The poller may have run without the plug-in.
         self._last: int | None = service.last_change
         self._stored: int | None = None
-        self._has_moved = False
         steps = {"svn info": adapter.pollers.SVN_INFO, "svn log": adapter.pollers.SVN_LOG}
         if isinstance(service, P4Source):
             steps = {"p4": adapter.pollers.P4_POLL}
@@ -347,9 +345,6 @@ class _Numbered(Poller):
     async def activating(self) -> None:
         state = self.service.master.db.state
         self._stored = await state.getState(await self._object(), "last_change", None)
-        if self._has_moved and self._stored is not None:
-            self._last = None
-        self._has_moved = False
         known = [last for last in (self._stored, self._last) if last is not None]
         # Ignore the poller's own value: the changes up to it may have been refused.
         self.service.last_change = self._last = max(known, default=None)
@@ -360,9 +355,6 @@ class _Numbered(Poller):
             state = self.service.master.db.state
             await state.setState(await self._object(), "last_change", self._last)
             self._stored = self._last
-
-    def moved(self) -> None:
-        self._has_moved = True
 
     def _object(self) -> Deferred[int]:
         name, kind = self.service.name, type(self.service).__name__
@@ -433,7 +425,8 @@ class _Mercurial(Poller):
             collect_stderr=False,
         )
         if code != 0:
-            raise OSError(f"{service.repourl} cannot be reached: {command} ended with {code}")
+            what = f"{service.repourl} cannot be reached: {command} ended with {code}"
+            raise OSError(without_logins(what))
 
 
 def _run_hg(*args: Any, **kwargs: Any) -> Any:
@@ -455,6 +448,13 @@ _KINDS = (
     (SVNPoller, _Numbered),
     (GerritChangeSource, _Gerrit),
 )
+
+
+def can_catch_up(service: Any) -> bool:
+    """Whether the next owner of a change source finds what has happened during a handover."""
+    if isinstance(service, GerritChangeSource):
+        return adapter.pollers.gerrit_has_log(service)
+    return isinstance(service, ClusteredBuildbotService) and not isinstance(service, PBChangeSource)
 
 
 def poller_of(service: ClusteredBuildbotService) -> Poller:

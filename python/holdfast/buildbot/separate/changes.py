@@ -20,7 +20,7 @@ from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import blame_database, cause_of, is_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.deliveries import Deliveries
-from holdfast.buildbot.separate.poll import adding, current, finder, run_in
+from holdfast.buildbot.separate.poll import adding, alone, current, finder, run_in, run_with
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class Changes:
         return self._add_row(*args, **change).addCallback(self._added, finder.get())
 
     def finder_of(self, changeid: int) -> str | None:
-        """Returns the claimed source that has added a recent change. None for a hook's."""
+        """Returns the source that has added a recent change. None for a hook's."""
         return self._finders.get(changeid)
 
     def do(self, *args: Any, **kwargs: Any) -> Any:
@@ -92,7 +92,8 @@ class Changes:
     async def _add_marked(self, *args: Any, **change: Any) -> int | None:
         poll = current.get()
         if poll is None:
-            return cast("int", await defer.maybeDeferred(self._add, *args, **change))
+            # The builds that follow belong to no change source.
+            return cast("int", await run_with({alone: False}, self._add, *args, **change))
         poll.check()
         if poll.is_over and not poll.marks.has_state:
             # A stateless listener: its next owner will not find the change again.

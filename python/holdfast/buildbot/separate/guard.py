@@ -43,7 +43,7 @@ from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_our_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
-from holdfast.buildbot.separate.poll import Poll, current, found_by, run_in
+from holdfast.buildbot.separate.poll import Poll, current, finder, run_in, run_with
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Layout(Protocol):
         """Whether another master is known to wait for a change source."""
 
     async def may_poll(self, source: str) -> bool:
-        """Whether the claim still fits the source's settings. Raises ``HoldfastError``."""
+        """Whether the claim still has the right name. Raises ``HoldfastError``."""
 
 
 class Guard:
@@ -170,7 +170,6 @@ class Guard:
 
     def move(self) -> None:
         """Gives up the claim or the place in its queue, and claims again at once."""
-        self._poller.moved()
         self._give_up()
         if self.is_idle:
             self.claim_later(0)
@@ -199,7 +198,7 @@ class Guard:
             patches.wrap(service, adapter.pollers.GERRIT_EVENT, self._event)
 
     def _event(self, receive: Callable[[Any], Any], event: Any) -> Any:
-        return found_by(self.service.name, receive, event)
+        return run_with({finder: self.service.name}, receive, event)
 
     def _guarded(self, poller: Any) -> Callable[[Any], Any]:
         function = poller.fn

@@ -1,4 +1,4 @@
-"""The layout with one database per master, in which the masters share their change sources.
+"""The layout with one database per master, in which the masters share change sources.
 
 Buildbot starts its services before its change sources and schedulers, so the plugin is in place
 when those ask for their claims and state. If a reconfiguration adds the plugin, running change
@@ -13,6 +13,7 @@ tables refer to their ids.
 from __future__ import annotations
 
 import contextlib
+import functools
 from typing import TYPE_CHECKING, Any
 
 from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
@@ -20,21 +21,32 @@ from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import defer, task
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.activity import finish_polls, rest, running, wake
+from holdfast.buildbot.adapter.activity import claim_now, finish_polls, rest, running, wake
 from holdfast.buildbot.adapter.patches import Call, Patches
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.core.cluster import BRIEF_S, DEADLINE_S, START_S, Cluster, ClusterSettings
+from holdfast.buildbot.core.cluster import (
+    BRIEF_S,
+    DEADLINE_S,
+    START_S,
+    Cluster,
+    ClusterSettings,
+    plugins_in,
+)
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.core.ownership import Ownership
 from holdfast.buildbot.core.stalls import Stalls
-from holdfast.buildbot.core.status import needing_owners
+from holdfast.buildbot.core.status import NAMES_MAX, UPGRADED
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.core.watchdog import Watchdog
 from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
+from holdfast.buildbot.polling.pollers import can_catch_up
+from holdfast.buildbot.polling.purge import Purge
 from holdfast.buildbot.separate import crashed
+from holdfast.buildbot.separate.alone import Alone
 from holdfast.buildbot.separate.changes import Changes
 from holdfast.buildbot.separate.clean_stop import CleanStop
 from holdfast.buildbot.separate.database import Database, Use
@@ -43,10 +55,9 @@ from holdfast.buildbot.separate.marks import Marks
 from holdfast.buildbot.separate.order.keeper import Keeper
 from holdfast.buildbot.separate.owned_sources import OwnedSources
 from holdfast.buildbot.separate.owned_state import OwnedState
-from holdfast.buildbot.separate.sharing.settings import can_catch_up
-from holdfast.buildbot.separate.sharing.slots import Slots
+from holdfast.buildbot.separate.sharing import Sharing
 from holdfast.buildbot.separate.stamps import Stamps
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, NotApplied
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -84,10 +95,10 @@ class Separate:
 
     async def may_poll(self, source: str) -> bool:
         """See :class:`.guard.Layout`."""
-        if await self._slots.moves_up(source):
+        may_move = await self._sharing.may_move(source)
+        if may_move:
             self._guards[source].move()
-            return False
-        return self._slots.is_current(source)
+        return not may_move
 
     def claim(self, source: str, masterid: int) -> defer.Deferred[None]:
         """Claims a change source, or queues for it; see :class:`.connectors.Claims`."""
@@ -104,7 +115,7 @@ class Separate:
     def owned(self) -> set[str]:
         """The names of the change sources that this master owns now."""
         services = running(self.master.change_svc)
-        own = {str(one.name) for one in services if one.active and not self._is_shared(one)}
+        own = {str(one.name) for one in services if one.active and one.name in self._alone}
         return own | {claim.source for claim in self._ownership.claims()}
 
     def granted(self, source: str) -> None:
@@ -121,40 +132,41 @@ class Separate:
         """Starts sharing change sources. Waits up to 4 seconds for the cluster."""
         master = self.master
         self._guards: dict[str, Guard] = {}
+        self._alone: dict[str, Alone] = {}
+        self._ready: set[str] = set()
+        """The shared change sources that may claim."""
+        self._unready: set[str] = set()
+        """The change sources that wait for their progress."""
         self._connectors = Patches()
         self._is_in_place = False
         self._all_stopped: defer.Deferred[None] | None = None
         self._patient_until = steady(master.reactor).seconds() + START_S
         self._cluster = Cluster(self._settings, master)
-        self._slots = Slots(master, self._cluster)
-        self._ownership = Ownership(self._cluster, self, self._slots)
+        has_standby = self._settings.standby
+        self._sharing = Sharing(master, self._reach, self._start_anew, has_standby=has_standby)
+        self._ownership = Ownership(self._cluster, self, self._sharing)
         limit = self._settings.watchdog
         self._database = Database(master, limit, self._owned_ids, self._database_changed)
         self._watchdog = Watchdog(master.reactor, limit, self._ownership.abandon_lease)
         self._adapting: defer.Deferred[None] = defer.succeed(None)
         self._replacing: defer.Deferred[None] = defer.succeed(None)
-        self._times = PollTimes(self._cluster, self._settings.poll_limit, self._slots.name_of)
+        self._times = PollTimes(self._cluster, self._settings.poll_limit, self._sharing.name_of)
         self._requests = PollRequests(self._cluster)
-        self._order = Keeper(
-            master,
-            self._cluster,
-            lambda: self._ownership.is_away,
-            lambda changeid: self._changes.finder_of(changeid),
-            lambda: {name: self._slots.digest_of(name) for name in self._guards},
-        )
-        self._stamps = Stamps(
-            self._cluster,
-            lambda: self._ownership.is_away,
-            lambda changeid: self._changes.finder_of(changeid),
-            lambda: {name: self._slots.name_of(name) for name in self._guards},
-        )
-        self._describing = Loop(master.reactor, "storing this master's status", self._describe, 0.5)
+        sight = (lambda: self._ownership.is_away, lambda id_: self._changes.finder_of(id_))
+        self._order = Keeper(master, self._cluster, *sight, self._settings.share)
+        self._stamps = Stamps(self._cluster, *sight, self._shared_names)
         self._clean_stop = CleanStop(self._guards, lambda: self.is_leaving, self._give_up)
-        self._leaving = Loop(master.reactor, "following a clean stop", self._clean_stop.look, 0.5)
+        self._loops = [
+            Loop(master.reactor, "storing this master's status", self._describe, 0.5),
+            Loop(master.reactor, "following a clean stop", self._clean_stop.look, 0.5),
+            Loop(master.reactor, "preparing change sources", self._prepare_again, PAUSE_S),
+            Purge(master, self._reach, lambda: bool(self._unready or self._sharing.former)).loop,
+        ]
 
+        await self._sharing.start()
         self._ownership.start()
-        self._describing.start()
-        self._leaving.start()
+        for loop in self._loops:
+            loop.start()
         self.stalls.watch_schedulers(lambda: self._changes.deliveries.progress())
         self.stalls.loop.start()
         self._requests.start()
@@ -174,8 +186,8 @@ class Separate:
     async def stop(self) -> None:
         """Stops after the change sources, and releases them."""
         self._database.stop()
-        self._describing.stop()
-        self._leaving.stop()
+        while self._loops:
+            self._loops.pop().stop()
         self.stalls.loop.stop()
         # It may be waiting for the lock that the caller holds.
         self._adapting.cancel()
@@ -210,26 +222,31 @@ class Separate:
             claims=self,
             master_name=self._cluster.master_name,
             owned=self.owned,
+            name_of=self._sharing.name_of,
         )
         self._state = OwnedState(
             master.db.state,
             self._cluster.client,
-            slots=self._slots,
+            name_of=self._sharing.name_of,
+            is_in_cluster=self._is_in_cluster,
             deadline=DEADLINE_S,
             claim_of=self._ownership.claim_of,
             is_away=lambda: self._ownership.is_away,
             has_standby=self._settings.standby,
         )
         services = running(master.change_svc)
-        for service in filter(self._is_shared, services):
-            await _deactivate(service)
+        for service in services:
+            if self._is_shared(service):
+                await _deactivate(service)
+            elif service.active:
+                await self._prepare(service)
+                await finish_polls(service)
         self._connectors.set(master.db, adapter.database.SOURCES, self._sources)
         self._connectors.set(master.db, adapter.database.STATE, self._state)
         self._changes.install()
-        if not self._settings.standby:
+        if self._settings.share:
             self._stamps.follow(master.scheduler_manager)
             reconfigure = adapter.services.RECONFIGURE
-            self._connectors.wrap(master.change_svc, reconfigure, self._reconfigure_sources)
             self._connectors.wrap(master.scheduler_manager, reconfigure, self._reconfigure_stamps)
             await self._order.start()
         self._is_in_place = True
@@ -244,10 +261,15 @@ class Separate:
         self._is_in_place = False
         self._ownership.leave()
         services = running(master.change_svc)
-        for service in filter(self._is_shared, services):
-            await self._guard(service).rest()
-            await rest(service)
-            await self._ownership.withdraw(service.name)
+        for service in services:
+            if not self._is_shared(service):
+                await rest(service)
+            elif service.name in self._alone:
+                await _deactivate(service)
+            else:
+                await self._guard(service).rest()
+                await rest(service)
+                await self._ownership.withdraw(service.name)
         await self._ownership.suspend()
         await self._database.disown()
         self._connectors.undo()
@@ -257,7 +279,13 @@ class Separate:
         self._order.stop()
         for source in list(self._guards):
             self._unguard(source)
-        for service in services:
+        while self._alone:
+            self._alone.popitem()[1].remove()
+        self._ready.clear()
+        self._unready.clear()
+        # Under a plugin with other settings, no source may poll from a stale copy in between.
+        is_replaced = not self._loops and any(not x.is_shared for x in plugins_in(master.config))
+        for service in [] if is_replaced else services:
             wake(service)
 
     async def _reconfigure_stamps(self, reconfigure: Call, new_config: Any) -> None:
@@ -266,32 +294,68 @@ class Separate:
         finally:
             self._stamps.follow(self.master.scheduler_manager)
 
-    async def _reconfigure_sources(self, reconfigure: Call, new_config: Any) -> None:
-        """Reconfigures the change sources. Those with other settings then claim again."""
-        with self._slots.reconfiguring():
-            try:
-                await reconfigure(new_config)
-            finally:
-                for service in running(self.master.change_svc):
-                    await self._follow(service)
-
-    async def _follow(self, service: ClusteredBuildbotService) -> None:
-        guard = self._guards.get(service.name)
-        if guard is None:
-            if service.active and self._is_shared(service):
-                await _deactivate(service)
-                wake(service)
-        elif not self._is_shared(service):
-            await guard.rest()
-            await self._withdraw(service)
-            await rest(service)
-            wake(service)
-        elif self._slots.add(service):
-            guard.move()
-
     def _is_shared(self, service: Any) -> bool:
         """Whether a change source needs a claim. Any other runs on each master, as on stock."""
-        return self._settings.standby or can_catch_up(service)
+        return self._settings.standby or without_logins(service.name) in self._settings.share
+
+    def _reach(self) -> Cluster:
+        """Returns the cluster if it is likely to answer. A start must not wait for each source."""
+        if self._ownership.lease is None:
+            raise NotApplied("this master has no lease")
+        return self._cluster
+
+    def _shared_names(self) -> set[str]:
+        sources = filter(self._is_shared, self.master.config.change_sources)
+        return {str(one.name) for one in sources if isinstance(one, ClusteredBuildbotService)}
+
+    def _is_in_cluster(self, source: str) -> bool:
+        service = self.master.change_svc.namedServices.get(source)
+        if service is None:
+            return source in self._shared_names()
+        return self._is_shared(service) and can_catch_up(service) and source not in self._alone
+
+    async def _prepare(self, service: ClusteredBuildbotService) -> None:
+        """Brings a change source's progress to where it is needed; see :mod:`.sharing`."""
+        source, sharing, caught_up = service.name, self._sharing, None
+        if source in self._alone:
+            self._alone.pop(source).remove()
+        self._unready.add(source)
+        if not self._is_shared(service):
+            await sharing.leave(service)
+        elif not can_catch_up(service) or await sharing.join(service):
+            self._ready.add(source)
+        else:
+            note(f"{source!r} polls once from this master's own progress, and is shared after that")
+            caught_up = functools.partial(self._end_catch_up, service)
+            if source in self._guards:
+                self._unguard(source)
+        if source not in self._ready:
+            self._alone[source] = Alone(service, caught_up, is_copied=source in sharing.copied)
+        sharing.copied.discard(source)
+        self._unready.discard(source)
+
+    async def _prepare_again(self) -> None:
+        services = self.master.change_svc.namedServices
+        self._unready &= services.keys()
+        if self._ownership.lease is not None:
+            for source in self._unready:
+                claim_now(services[source])
+            # A standby claims nothing, so only this tells it that the active master has moved.
+            for source in [] if self._may_claim() else list(self._sharing.former):
+                with contextlib.suppress(HoldfastError):
+                    await self._sharing.choose(source)
+
+    async def _end_catch_up(self, service: ClusteredBuildbotService) -> None:
+        await _deactivate(service)
+        if self._is_in_place and service.running:
+            try:
+                await self._sharing.caught_up(service)
+            finally:
+                wake(service)
+
+    def _start_anew(self, source: str) -> None:
+        self._ready.discard(source)
+        steady(self.master.reactor).callLater(0, self._guards[source].move)
 
     def _database_changed(self) -> None:
         if self._adapting.called:
@@ -327,12 +391,22 @@ class Separate:
         await self._cluster.describe(self._status())
 
     async def _describe(self) -> None:
-        await self._ownership.describe({**self._status(), **self.stalls.status()})
+        unready = set(self._unready)
+        if self.master.initLock.locked:
+            configured = {one.name for one in self.master.config.change_sources}
+            unready |= configured - self._ready - self._alone.keys()
+        if self.has_role:
+            unready = {name for name in unready if without_logins(name) != name}
+        # Until the sources have their progress, the old status keeps other masters from moving it.
+        if not unready:
+            await self._ownership.describe({**self._status(), **self.stalls.status()})
 
     def _status(self) -> dict[str, object]:
-        names = needing_owners(filter(self._is_shared, self.master.change_svc))
-        sources = sorted(map(self._slots.name_of, names))
-        return {"layout": "separate", "configured": {"change_sources": sources}}
+        sources = self._claim_names(self._shared_names())
+        return {"layout": "separate", UPGRADED: True, "configured": {"change_sources": sources}}
+
+    def _claim_names(self, sources: set[str]) -> list[str]:
+        return sorted(map(self._sharing.name_of, sources))[:NAMES_MAX]
 
     async def _replace_others(self) -> None:
         """Takes over from dead masters. Retries as long as this master has the database alone."""
@@ -378,9 +452,12 @@ class Separate:
             raise ChangeSourceAlreadyClaimedError(what)
         # Another master may have started on this database and already be polling.
         has_answered = await self._database.look()
-        if not self._is_in_place or self._database.use is Use.SHARED:
+        is_ours = self._is_in_place and self._database.use is not Use.SHARED
+        if is_ours and source not in self._ready and not await self._try_to_prepare(service):
+            raise ChangeSourceAlreadyClaimedError(f"{source} waits for its progress")
+        if not (is_ours and self._is_in_place):
             raise ChangeSourceAlreadyClaimedError(f"{source} is left to Buildbot's own rules")
-        if not self._is_shared(service):
+        if source in self._alone:
             return
         guard = self._guard(service)
         if not self._may_claim():
@@ -396,6 +473,22 @@ class Separate:
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
         note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")
+
+    async def _try_to_prepare(self, service: ClusteredBuildbotService) -> bool:
+        if self.has_role and not self._is_shared(service) and can_catch_up(service):
+            # A former standby first learns whether it has the site's work.
+            self._unready.add(service.name)
+            return False
+        has_waited = service.name in self._unready
+        try:
+            await self._prepare(service)
+        except Exception as error:
+            if not (isinstance(error, HoldfastError) or is_outage(error)):
+                raise
+            if not has_waited:
+                note(f"{service.name!r} waits for its progress: {cause_of(error)}")
+            return False
+        return True
 
     def _is_working(self) -> bool:
         return self._is_in_place and self._database.use is not Use.SILENT and self._may_claim()
@@ -424,14 +517,11 @@ class Separate:
                 lambda: defer.Deferred.fromCoroutine(self._withdraw(service)),
                 lambda: self._give_up(name),
                 self._times,
-                Marks(self._cluster, name, self._slots.name_of),
+                Marks(self._cluster, name, self._sharing.name_of),
                 self._state,
                 self,
             )
             self._requests.install(service)
-            if not self._settings.standby:
-                self._slots.remove(name)
-                self._slots.add(service)
         return guard
 
     async def _withdraw(self, service: ClusteredBuildbotService) -> None:
@@ -448,7 +538,7 @@ class Separate:
         guard = self._guards.pop(source)
         guard.remove()
         self._requests.remove(guard.service)
-        self._slots.remove(source)
+        self._ready.discard(source)
 
 
 async def _deactivate(service: ClusteredBuildbotService) -> None:

@@ -25,6 +25,7 @@ class OwnedSources(ChangeSourcesConnector):
         claims: claims and releases change sources for this master.
         master_name: the name of this master in the cluster.
         owned: returns the names of the change sources that this master owns now.
+        name_of: returns the name in the cluster of one of this master's change sources.
 
     Questions about this master's own change sources need no cluster, so Buildbot can start and stop
     without it. If the cluster does not answer, the change sources of other masters appear free.
@@ -39,10 +40,12 @@ class OwnedSources(ChangeSourcesConnector):
         claims: Claims,
         master_name: str,
         owned: Callable[[], set[str]],
+        name_of: Callable[[str], str],
     ) -> None:
         super().__init__(stock, client, deadline=deadline, claims=claims)
         self._master_name = master_name
         self._owned = owned
+        self._name_of = name_of
 
     async def _get_all(self, active: bool | None, masterid: int | None) -> list[ChangeSourceModel]:
         if masterid is None or masterid != self.master.masterid:
@@ -69,7 +72,8 @@ class OwnedSources(ChangeSourcesConnector):
         except HoldfastError as error:
             note(f"the owners of other change sources are unknown: {error}")
         # The cluster may still list claims that this master has already lost.
-        for source, owner in owners.items():
-            if owner == self._master_name:
-                owners[source] = None
+        owners = {name: None if by == self._master_name else by for name, by in owners.items()}
+        for one in self.master.change_svc:
+            if self._name_of(one.name) in owners:
+                owners[one.name] = owners.pop(self._name_of(one.name))
         return {**owners, **dict.fromkeys(self._owned(), self.master.name)}

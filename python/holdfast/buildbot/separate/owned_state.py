@@ -3,10 +3,10 @@
 The kind of an object decides where its state is:
 
 - The state of a *scheduler* is in the master's own database, because it refers to rows there.
-- The state of a *change source* is in the cluster and written under the owner's claim, so that the
-  next owner continues where the last one stopped. This includes state that a poll stores under
-  another name, as the pollers of pull requests do. Each slot has its own (:mod:`.sharing.table`).
-  A source that cannot catch up keeps its state in the master's own database.
+- The state of a shared *change source* is in the cluster and written under the owner's claim, so
+  that the next owner continues where the last one stopped. This includes state that a poll stores
+  under another name, as the pollers of pull requests do. Any other source, and one that cannot
+  catch up, keeps its state in the master's own database.
 - The *session secret* and the subscriptions of *chat bots* are in the master's own database, unless
   it is one of a standby's masters. Buildbot chooses their names, so equal names do not show that
   two masters are one site.
@@ -34,14 +34,13 @@ from holdfast._wire import state_pb2 as wire
 from holdfast.buildbot.connectors import StateConnector
 from holdfast.buildbot.connectors.state import decoded, encoded
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.core.cluster import BRIEF_S, is_final, pause_after
+from holdfast.buildbot.core.cluster import BRIEF_S, Position, is_final, pause_after
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import is_outage
 from holdfast.buildbot.core.stored import SESSION_SECRET
 from holdfast.buildbot.core.timers import steady
-from holdfast.buildbot.separate.mirror import ABSENT, OWN, Mirror
-from holdfast.buildbot.separate.poll import current
-from holdfast.buildbot.separate.sharing.settings import can_catch_up
+from holdfast.buildbot.separate.mirror import ABSENT, OWN, Mirror, is_newer, position_in
+from holdfast.buildbot.separate.poll import alone, current
 from holdfast.errors import (
     HoldfastError,
     LeaseLost,
@@ -57,7 +56,6 @@ if TYPE_CHECKING:
     from holdfast.buildbot.connectors.state import NamedObject, RemoteId
     from holdfast.buildbot.core.claim import Claim
     from holdfast.buildbot.separate.poll import Poll
-    from holdfast.buildbot.separate.sharing.slots import Slots
     from holdfast.client import Client
 
 T = TypeVar("T")
@@ -75,7 +73,8 @@ class OwnedState(StateConnector):
         stock: Buildbot's own connector.
         client: makes the calls; belongs to the caller.
         deadline: the timeout of a call to the cluster, in seconds.
-        slots: says where the progress of each change source is.
+        name_of: returns the name in the cluster of a change source's object.
+        is_in_cluster: returns whether the cluster has the state of a change source, by name.
         claim_of: returns the live claim on a change source, by name.
         is_away: returns whether the cluster is known not to answer.
         has_standby: whether the masters stand in for each other.
@@ -90,20 +89,22 @@ class OwnedState(StateConnector):
         client: Client,
         *,
         deadline: float,
-        slots: Slots,
+        name_of: Callable[[str, str], str],
+        is_in_cluster: Callable[[str], bool],
         claim_of: Callable[[str], Claim | None],
         is_away: Callable[[], bool],
         has_standby: bool,
     ) -> None:
         super().__init__(stock, client, deadline=deadline)
-        self._slots = slots
+        self._name_of = name_of
+        self._is_in_cluster = is_in_cluster
         self._aliased: dict[tuple[int, str], NamedObject] = {}
         self._claim_of = claim_of
         self._is_away = is_away
         self._has_standby = has_standby
         self._mirror = Mirror(stock)
-        self._begun: dict[tuple[int, str], str | None] = {}
-        """The values that were compared with their copies: their alias, by object id and key."""
+        self._begun: dict[tuple[int, str], tuple[str, str | None]] = {}
+        """The values that were compared with their copies: in which cluster, under which alias."""
         self._unsent: set[tuple[int, str]] = set()
         """The copies that were changed without the cluster."""
         self._sending: defer.Deferred[None] | None = None
@@ -126,7 +127,9 @@ class OwnedState(StateConnector):
     def is_local(self, found: NamedObject, key: str) -> bool:
         """See :meth:`StateConnector.is_local`."""
         if (source := self._named_source(found)) is not None:
-            return not can_catch_up(self.master.change_svc.namedServices.get(source))
+            return not self._is_in_cluster(source)
+        if alone.get():
+            return True
         is_sites = key == _BOT_SUBSCRIPTIONS or _is_secret(found, key)
         if key == _BOT_WORKERS or (is_sites and not self._has_standby):
             return True
@@ -154,10 +157,6 @@ class OwnedState(StateConnector):
         Raises:
             ClaimLost: the claim was lost before all of it was written.
         """
-        if not self._slots.is_current(poll.claim.source):
-            # The poll may have used the new settings, and the slot belongs to the old ones.
-            poll.is_partial = True
-            return
         for (objectid, key), value in poll.held.items():
             while True:
                 try:
@@ -268,10 +267,10 @@ class OwnedState(StateConnector):
 
     async def _make_own(self, objectid: int, key: str, create: Callable[[], Any]) -> None:
         """Replaces a secret that other masters may have, through a standby or an older release."""
-        present, write = await self._mirror.get(objectid, key)
-        if write != OWN:
+        present, record = await self._mirror.get(objectid, key)
+        if record != OWN:
             value = await self.db.pool.do(lambda _conn: create())
-            await self._mirror.store(objectid, key, value, OWN)
+            await self._mirror.store(objectid, key, value, None)
             if present is not ABSENT:
                 note("this master has a session secret of its own now, so users log in again")
 
@@ -333,24 +332,24 @@ class OwnedState(StateConnector):
             # Only the owner may replace it.
             return value if read.found else (await self._mirror.get(objectid, key))[0]
         answer: Answer = read
-        # A renamed poller of pull requests goes on from its copies.
-        is_moved = self._begun.get((objectid, key)) != found.alias
-        if (objectid, key) not in self._begun or (is_moved and not self._named_source(found)):
-            copy, write = await self._mirror.get(objectid, key)
+        if self._begun.get((objectid, key)) != (read.header.cluster_id, found.alias):
+            copy, record = await self._mirror.get(objectid, key)
             if copy is not ABSENT and not read.found:
                 note(f"copying {key!r} of {found.name!r} from this database to the cluster")
                 value, answer = copy, await self._write_new(found, key, encoded(copy))
-            elif copy is not ABSENT and copy != value and self._is_newer(write, read):
-                note(f"{key!r} of {found.name!r} was changed without the cluster, copying it there")
+            elif copy is not ABSENT and copy != value and self._is_newer(record, read):
+                note(f"{key!r} of {found.name!r} is newer in this database, copying it there")
                 answer = await self._write(found, key, encoded(copy), read.mod_revision)
                 value = copy
-            self._begun[objectid, key] = found.alias
+            self._begun[objectid, key] = (read.header.cluster_id, found.alias)
         return value if value is ABSENT else await self._copied(objectid, key, answer, value)
 
-    def _is_newer(self, write: str | None, read: Answer) -> bool:
+    def _is_newer(self, record: str | None, read: Answer) -> bool:
         """Whether a copy that differs from the cluster's value should replace it."""
-        is_foreign = not (write or "").startswith(f"{read.header.cluster_id}/")
-        return write == _write_of(read) or (is_foreign and read.mod_revision < self._stale_before)
+        now = Position(read.header.cluster_id, read.header.revision)
+        is_foreign = position_in(record).cluster != now.cluster
+        is_preferred = is_foreign and read.mod_revision < self._stale_before
+        return is_preferred or is_newer(record, read.mod_revision, now)
 
     async def _store(self, objectid: int, key: str, value: Any) -> Any:
         """Writes a value to the cluster; returns the current value."""
@@ -362,7 +361,7 @@ class OwnedState(StateConnector):
             if source is None:
                 raise
             raise ClaimLost(source) from error
-        self._begun[objectid, key] = found.alias
+        self._begun[objectid, key] = (answer.header.cluster_id, found.alias)
         stands = await self._copied(objectid, key, answer, value)
         return None if stands is ABSENT else stands
 
@@ -377,11 +376,12 @@ class OwnedState(StateConnector):
             isinstance(answer, wire.CreateStateResponse) and not answer.created
         )
         value = decoded(answer.value, objectid, key) if is_other else mine
-        await self._mirror.put(objectid, key, value, _write_of(answer))
+        write = Position(answer.header.cluster_id, answer.mod_revision)
+        await self._mirror.put(objectid, key, value, write)
         return value
 
     async def _object(self, objectid: int) -> Any:
-        """Returns the object of a local id, in the slot of its change source; None if unknown."""
+        """Returns the object of a local id, with its name in the cluster; None if unknown."""
         found = await self._objects.get(objectid)
         if found is None or (alias := self._alias(found)) == found.name:
             return found
@@ -391,7 +391,7 @@ class OwnedState(StateConnector):
         return super()._thd_remote_id(replace(found, alias=self._alias(found)))
 
     def _alias(self, found: NamedObject) -> str:
-        return self._slots.name_of(self._source(found) or "", found.name)
+        return self._name_of(self._source(found) or "", found.name)
 
     def _source(self, found: NamedObject) -> str | None:
         """Returns the change source to which an object belongs, by its name or by the poll."""
@@ -427,8 +427,3 @@ def _service(
 
 def _is_secret(found: NamedObject, key: str) -> bool:
     return (found.name, found.class_name, key) == SESSION_SECRET
-
-
-def _write_of(answer: Answer) -> str:
-    """Identifies the write of a value, across clusters."""
-    return f"{answer.header.cluster_id}/{answer.mod_revision}"

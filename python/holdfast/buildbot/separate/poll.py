@@ -70,26 +70,22 @@ current: ContextVar[Optional[Poll]] = ContextVar("holdfast_poll", default=None) 
 adding: ContextVar[Optional[Poll]] = ContextVar("holdfast_adding", default=None)  # noqa: UP045
 """The poll whose change is being added."""
 finder: ContextVar[Optional[str]] = ContextVar("holdfast_finder", default=None)  # noqa: UP045
-"""The claimed change source whose change is being added. None for a hook."""
+"""The change source whose change is being added. None for a hook."""
+alone: ContextVar[bool] = ContextVar("holdfast_alone", default=False)
+"""Whether the running code belongs to a change source that has no claim."""
 
 
-def found_by(source: str, function: Callable[..., Any], *args: Any) -> Any:
-    """Runs a function that adds the changes of a claimed source outside of polls."""
-    context = copy_context()
-    context.run(finder.set, source)
-    return context.run(function, *args)
-
-
-def run_in(
-    variable: ContextVar[Poll | None],
-    poll: Poll,
-    function: Callable[..., Any],
-    *args: Any,
-    **kw: Any,
+def run_with(
+    values: dict[ContextVar[Any], Any], function: Callable[..., Any], /, *args: Any, **kw: Any
 ) -> defer.Deferred[Any]:
-    """Runs a function in a context where only this variable refers to the poll."""
+    """Runs a function in a context where some variables have other values."""
     context = copy_context()
-    for one in (current, adding):
-        context.run(one.set, poll if one is variable else None)
-    context.run(finder.set, poll.claim.source)
+    for variable, value in values.items():
+        context.run(variable.set, value)
     return context.run(defer.maybeDeferred, function, *args, **kw)
+
+
+def run_in(variable: ContextVar[Poll | None], poll: Poll, /, *call: Any, **kw: Any) -> Any:
+    """Runs a function in a context where only this variable refers to the poll."""
+    values: dict[Any, Any] = {current: None, adding: None, finder: poll.claim.source, alone: False}
+    return run_with({**values, variable: poll}, *call, **kw)

@@ -13,6 +13,7 @@ from tests.support.buildbot.judge.histories import (
     Reconfigure,
     Start,
     Tag,
+    WorkerHangs,
     World,
     draw,
 )
@@ -61,6 +62,12 @@ STALE, DOUBLED = "built last, and older than on stock", "built too often"
 )
 def test_each_kind_of_fault_is_found(plugin, found):
     assert kinds(STOCK, plugin) == found
+
+
+def test_unshared_source_makes_the_same_requests_at_the_same_time():
+    first, late = built(1, is_shared=False), built(1, is_shared=False, step=2)
+    assert kinds([first], [first]) == []
+    assert kinds([first], [late]) == ["unshared, and not on stock", "unshared, and only on stock"]
 
 
 def test_fault_names_its_request():
@@ -113,6 +120,6 @@ def test_seeds_give_fair_histories_with_each_kind_of_event():
         assert world.running == set(world.setups)
         assert world.has_cluster
         assert not world.without_worker
-        polling = {one for one in world.setups.values() if one.poller is not None}
+        polling = {one for one in world.setups.values() if one.shares}
         assert len(polling) == len({one.poller for one in polling})
-    assert seen >= {Amend, ClusterFails, FastForward, Reconfigure, Hook, Kill, Tag}
+    assert seen >= {Amend, ClusterFails, FastForward, Reconfigure, Hook, Kill, Tag, WorkerHangs}

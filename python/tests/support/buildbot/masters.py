@@ -376,9 +376,11 @@ def reconfigure(master, config, base=CONFIG):
     master.wait_log("configuration update complete")
 
 
-def holdfast(cluster, namespace, **kwargs):
-    """A line of ``master.cfg``: the plug-in."""
+def holdfast(cluster, namespace, share=("git",), **kwargs):
+    """A line of ``master.cfg``: the plug-in. ``share=None`` is for release 0.13.0."""
     settings = {"namespace": namespace, "lease": LEASE, **kwargs}
+    if share is not None:
+        settings["share"] = list(share)
     return f"c['services'].append(util.Holdfast({cluster.text!r}, **{settings!r}))\n"
 
 

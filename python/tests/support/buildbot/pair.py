@@ -8,7 +8,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.buildbot.masters import LEASE, Pair, Repository, Site, git_source, holdfast
+from tests.support.buildbot.masters import (
+    IDLE_SOURCE,
+    LEASE,
+    Pair,
+    Repository,
+    Site,
+    git_source,
+    holdfast,
+)
 
 SCHEDULERS = """
 c['schedulers'].append(
@@ -51,7 +59,8 @@ def pair_source(repository):
 
 @pytest.fixture(scope="module")
 def _pair(pair_cluster, pair_namespace, pair_source, site):
-    config = holdfast(pair_cluster, pair_namespace, lease=LEASE, watchdog=WATCHDOG)
+    share = ["idle" if pair_source == IDLE_SOURCE else "git"]
+    config = holdfast(pair_cluster, pair_namespace, share, lease=LEASE, watchdog=WATCHDOG)
     config += pair_source + SCHEDULERS
     config += (
         f"from tests.support.buildbot import cut; cut.install(basedir, {pair_cluster.text!r})\n"

@@ -147,8 +147,11 @@ def lose_both(operator, first, second, forget):
 
 
 def test_masters_with_a_database_each(site, cluster, prometheus):
-    operator, config = Operator(prometheus, cluster, "alerts"), holdfast(cluster, "alerts")
-    pair = Pair(site.master("alerts-a", config + OWN_SOURCE), site.master("alerts-b", config))
+    operator = Operator(prometheus, cluster, "alerts")
+    pair = Pair(
+        site.master("alerts-a", holdfast(cluster, "alerts", ["own"]) + OWN_SOURCE),
+        site.master("alerts-b", holdfast(cluster, "alerts", [])),
+    )
     try:
         first, _ = pair.start().masters
         assert first.ask(STALL) is None

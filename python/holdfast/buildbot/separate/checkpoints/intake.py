@@ -25,13 +25,13 @@ from holdfast.buildbot.core.mutex import Lock
 from holdfast.buildbot.core.notes import note, note_error
 from holdfast.buildbot.core.outage import PAUSE_S, is_outage
 from holdfast.buildbot.core.timers import steady
+from holdfast.buildbot.polling.pollers import can_catch_up
 from holdfast.buildbot.separate.checkpoints import notices, refusals
 from holdfast.buildbot.separate.checkpoints.inbox import Change, Inbox, described
 from holdfast.buildbot.separate.checkpoints.records import PIECE_BYTES, Shelf
 from holdfast.buildbot.separate.checkpoints.refusals import Refusal
 from holdfast.buildbot.separate.checkpoints.role import State
 from holdfast.buildbot.separate.poll import adding, finder
-from holdfast.buildbot.separate.sharing.settings import can_catch_up
 from holdfast.errors import HoldfastError, LimitReached
 
 if TYPE_CHECKING:

@@ -13,13 +13,13 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.digests import digests_of, whole_of
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
+from holdfast.buildbot.core.status import UPGRADED, needing_owners
+from holdfast.buildbot.polling.pollers import can_catch_up
 from holdfast.buildbot.separate.checkpoints.duties import Duties
 from holdfast.buildbot.separate.checkpoints.role import State
 from holdfast.buildbot.separate.checkpoints.tenure import ROLE
 from holdfast.buildbot.separate.database import Use
 from holdfast.buildbot.separate.layout import Separate
-from holdfast.buildbot.separate.sharing.settings import can_catch_up
 
 if TYPE_CHECKING:
     from holdfast.buildbot.adapter.gate import Call
@@ -133,11 +133,12 @@ class WithStandby(Separate):
         status: dict[str, object] = {
             "layout": "separate",
             "standby": True,
+            UPGRADED: True,
             "schedulers": needing_owners(x for x in running(master.scheduler_manager) if x.active),
-            "change_sources": sorted(self.owned())[:NAMES_MAX],
+            "change_sources": self._claim_names(self.owned()),
             "configured": {
                 "schedulers": needing_owners(master.config.schedulers.values()),
-                "change_sources": needing_owners(master.config.change_sources),
+                "change_sources": self._claim_names(self._shared_names()),
             },
         }
         if duties is None:

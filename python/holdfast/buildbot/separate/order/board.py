@@ -29,7 +29,7 @@ INBOX_CLASS = "holdfast.buildbot.Runs"
 OPEN_MAX = 5000
 """The most changes, and the most branches, in an entry: each build reads all entries."""
 SOURCES_MAX = 4
-"""The most runs under one key of an inbox: the latest one for each source and its settings."""
+"""The most runs under one key of an inbox: the latest one for each source."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class Entry:
     """By the key of the change."""
     branches: list[str] = field(default_factory=list)
     sources: dict[str, str] = field(default_factory=dict)
-    """By the key of the change: a digest of its claimed source, with that one's settings."""
+    """By the key of the change: a digest of the name of its shared source."""
 
 
 @dataclass(frozen=True)
@@ -96,20 +96,20 @@ class Board:
         if set(before.branches) - set(entry.branches):
             await self._empty_inbox(set(entry.branches))
 
-    async def runs(self, work: Work, definitions: str) -> list[Run]:
+    async def runs(self, work: Work) -> list[Run]:
         """Returns the other masters' latest begun and finished runs that may overtake a request."""
         inbox, found = await self._id(self.me, INBOX_CLASS), []
         for stage in ("begun", "finished"):
-            found += _runs(await self._cluster.get_value(inbox, _key(work, definitions, stage)))
+            found += _runs(await self._cluster.get_value(inbox, _key(work, stage)))
         return found
 
-    async def announce(self, master: str, work: Work, definitions: str, run: Run) -> None:
+    async def announce(self, master: str, work: Work, run: Run) -> None:
         """Leaves a run in a master's inbox, unless its source has a later one there.
 
         A cancelled run is taken out instead.
         """
         inbox = await self._id(master, INBOX_CLASS)
-        key = _key(work, definitions, "begun" if run.results in (None, CANCELLED) else "finished")
+        key = _key(work, "begun" if run.results in (None, CANCELLED) else "finished")
         while True:
             there = await self._cluster.get_value(inbox, key)
             runs = [
@@ -137,8 +137,8 @@ class Board:
         return self._ids[name, class_name]
 
 
-def _key(work: Work, definitions: str, stage: str) -> str:
-    return f"{work.change.branch}/{digest([work.builder, definitions])}/{stage}"
+def _key(work: Work, stage: str) -> str:
+    return f"{work.change.branch}/{digest([work.builder, work.scheduler])}/{stage}"
 
 
 def _text(value: Any) -> bytes:

@@ -17,6 +17,7 @@ from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.triggerable import Triggerable
 from buildbot.schedulers.trysched import TryBase
 
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.requests import is_waiting
 from holdfast.buildbot.core.unfinished import unfinished
 
@@ -59,6 +60,8 @@ class Work:
     is_awaited: bool
     """Whether a running build has triggered the request, and waits for its result."""
     stamps: list[dict[str, Any]]
+    repositories: list[str]
+    """The URLs of the stamps, with the logins that those leave out."""
     properties: dict[str, list[Any]]
     """Those of the change and the buildset, each with its source."""
 
@@ -83,7 +86,12 @@ def digest(value: Any) -> str:
 
 def branch_of(row: Mapping[str, Any]) -> str:
     """Returns the digest of the branch of a change or a source stamp."""
-    return digest([row[one] for one in BRANCH])
+    return digest([_told(row)[one] for one in BRANCH])
+
+
+def _told(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a stamp for other masters, which may have other logins."""
+    return {**{one: row[one] for one in BRANCH}, "repository": without_logins(row["repository"])}
 
 
 def repeat_id(work: Work, place: int) -> str:
@@ -122,7 +130,8 @@ def work_of(conn: sa.Connection, brid: int, schedulers: Mapping[str, Any]) -> Wo
         repeats=repeats,
         scheduler=_scheduler(properties),
         is_awaited=bool(request.waited_for and conn.scalar(parent)),
-        stamps=[{name: one[name] for name in (*BRANCH, "revision")} for one in stamps],
+        stamps=[{**_told(one), "revision": one["revision"]} for one in stamps],
+        repositories=[one["repository"] for one in stamps],
         properties=properties,
     )
 

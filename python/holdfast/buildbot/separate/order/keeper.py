@@ -21,13 +21,13 @@ from buildbot.schedulers.dependent import Dependent
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Call, Patches
 from holdfast.buildbot.core.cluster import DEADLINE_S, is_final
+from holdfast.buildbot.core.logins import with_login, without_logins
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import is_outage
 from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.order import history
 from holdfast.buildbot.separate.order.board import Board, Run
-from holdfast.buildbot.separate.order.definitions import Definitions
 from holdfast.errors import HoldfastError, NotFound, OtherCluster
 
 if TYPE_CHECKING:
@@ -58,8 +58,8 @@ class Keeper:
         master: the master.
         cluster: has the places and the runs.
         is_away: returns whether the cluster is known not to answer.
-        finder: returns the claimed source that has added a change, or None.
-        settings: returns the digests of the claimed sources' settings, by name.
+        finder: returns the source that has added a change, or None.
+        shared: the names of the shared sources, without logins.
     """
 
     def __init__(
@@ -68,14 +68,13 @@ class Keeper:
         cluster: Cluster,
         is_away: Callable[[], bool],
         finder: Callable[[int], str | None],
-        settings: Callable[[], dict[str, str]],
+        shared: frozenset[str],
     ) -> None:
         self._master = master
         self._board = Board(cluster)
         self._is_away = is_away
         self._finder = finder
-        self._settings = settings
-        self._definitions = Definitions(master)
+        self._shared = set(map(history.digest, shared))
         self._clock = steady(master.reactor)
         self._rests_until = 0.0
         self._patches = Patches()
@@ -110,10 +109,10 @@ class Keeper:
             self._consumer = None
 
     def _change_added(self, _key: Any, change: dict[str, Any]) -> None:
+        name = self._finder(change["changeid"])
+        source = name and history.digest(without_logins(name))
         # Without a revision, a build takes the latest one.
-        if change.get("revision") is not None:
-            name = self._finder(change["changeid"])
-            source = name and history.digest([name, self._settings().get(name)])
+        if change.get("revision") is not None and (source is None or source in self._shared):
             self._arrived[change["changeid"]] = source
             self._placing.wake()
 
@@ -256,7 +255,7 @@ class Keeper:
         found = (mine.places[change.key], mine.sources[change.key], change.revision)
         run = Run(*found, work.kind, work.stamps, work.properties, results)
         for master in [name for name, one in entries.items() if change.branch in one.branches]:
-            await self._board.announce(master, work, self._definitions.digest(work), run)
+            await self._board.announce(master, work, run)
 
     async def _repeat_newer(self, work: Work, *, is_first: bool) -> None:
         newer = await self._newer_runs(work)
@@ -267,10 +266,12 @@ class Keeper:
         if run is None or await self._is_followed(work, run):
             return
         note(f"{work.builder!r} has built an older revision, so {run.revision} is requested again")
+        own = (work.repositories, self._master.change_svc)
+        stamps = [{**one, "repository": with_login(one["repository"], *own)} for one in run.stamps]
         await self._master.data.updates.addBuildset(
             waited_for=False,
             scheduler=history.REPEAT,
-            sourcestamps=run.stamps,
+            sourcestamps=stamps,
             reason="built again, because an older revision was built after it",
             properties=run.properties,
             builderids=[work.builderid],
@@ -294,23 +295,18 @@ class Keeper:
 
         Masters that each find all changes place them in any order. There, this master's counts.
         """
-        runs = await self._board.runs(work, self._definitions.digest(work))
+        runs = await self._board.runs(work)
         if not runs:
             return []
         mine = (await self._board.entries())[self._board.me]
         place = work.repeats or mine.places.get(work.change.key)
-        # The request's own source may have been reconfigured since.
-        sources = {
-            mine.sources.get(work.change.key),
-            *map(history.digest, self._settings().items()),
-        }
         do = self._master.db.pool.do
         return [
             one
             for one in runs
             if place is not None
             and one.place > place
-            and one.source in sources
+            and one.source in self._shared
             and not await do(history.is_known, work, one.revision)
         ]
 

@@ -15,9 +15,18 @@ from typing import TYPE_CHECKING, Callable
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.adapter.pollers import pull_objects
+from holdfast.buildbot.core.logins import without_logins
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, SESSION_SECRET, copy_name
+from holdfast.buildbot.core.stored import (
+    COPIES,
+    MARKS_CLASS,
+    SESSION_SECRET,
+    UNSHARED,
+    copy_name,
+    mode_name,
+)
 from holdfast.buildbot.polling import poll_times
 from holdfast.buildbot.shared.database.rows import CLASS_NAME, Rows
 from holdfast.errors import HoldfastError
@@ -139,21 +148,35 @@ class Migration:
     async def _select(self, state: dict[Object, list[StateItem]]) -> _Progress:
         db, progress = self._master.db, _Progress()
         copies = await db.pool.do((await Rows.named(self._master, *COPIES)).all)
+        names: dict[str, str | None] = {}
+        for source in self._master.change_svc:
+            is_shared = copies.get(mode_name(source.name)) != json.dumps(UNSHARED)
+            for name in (source.name, *(name for name, _ in pull_objects(source))):
+                cut = db.state.ensureLength(db.model.objects.c.name, without_logins(name))
+                # The cluster has its name without the login, and nothing of an unshared source.
+                names.update(
+                    dict.fromkeys([without_logins(name), cut], name if is_shared else None)
+                )
         for found, items in state.items():
+            local = names.get(found.name, found.name)
+            if local is None:
+                continue
             if found.class_name == MARKS_CLASS:
-                sourceid = await db.changesources.findChangeSourceId(found.name)
+                sourceid = await db.changesources.findChangeSourceId(local)
                 for item in items:
                     # Equal changes have the marks HASH, HASH-2 and so on.
                     key = item.name.partition("-")[0]
                     progress.marks[f"{sourceid}/{item.name}"] = json.dumps(key)
             # A change source may have the name of the web server's object.
             elif not found.class_name.startswith(("holdfast.", SESSION_SECRET[1])):
-                objectid = await db.state.getObjectId(found.name, found.class_name)
+                objectid = await db.state.getObjectId(local, found.class_name)
                 for item in items:
                     # If the database has had this write, its value is the same or newer.
                     write = json.loads(copies.get(copy_name(objectid, item.name), '""'))
                     if not write.endswith(f"/{item.mod_revision}") and _is_json(item.value):
                         progress.values.append((objectid, item))
+        # A source may have progress under its former name, too. The later write is stored last.
+        progress.values.sort(key=lambda one: one[1].mod_revision)
         return progress
 
     def _store(self, conn: sa.Connection, row: str, progress: _Progress) -> bool:

@@ -83,6 +83,8 @@ class Master:
             **{key: make() for key, make in self.config.items()},
         }
         plugin = {"standby": True, "watchdog": 0, "build_grace": GRACE_S, **self.plugin}
+        if not plugin["standby"]:
+            plugin.setdefault("share", [one.name for one in config.get("change_source", [])])
         config["services"].append(Holdfast("127.0.0.1:1", **plugin))
         return MasterConfig.loadFromDict(config, "master.cfg")
 

@@ -13,8 +13,8 @@ from ..stored_values import LATENCY_S, Values
 
 
 class Poller(ReconfigurablePollingChangeSource):
-    def __init__(self, requests, *, is_owner=False):
-        super().__init__(name="git")
+    def __init__(self, requests, *, is_owner=False, name="git"):
+        super().__init__(name=name)
         self.active, self.doPoll, self.polls = is_owner, SimpleNamespace(running=True), 0
         requests.install(self)
 
@@ -55,6 +55,14 @@ def test_requests_wait_for_an_owner_that_polls_and_cause_one_poll(cluster, clock
     cluster.put("requests", "git", None)
     clock.wait(1)
     assert owner.polls == 1
+
+
+def test_request_names_no_login_and_reaches_an_owner_with_another(cluster, clock):
+    asked = Poller(master(cluster), name="https://one@forge/app")
+    owner = Poller(master(cluster), name="https://other@forge/app", is_owner=True)
+    asked.force()
+    clock.wait(1)
+    assert (owner.polls, list(cluster.objects["requests"])) == (1, ["https://forge/app"])
 
 
 def test_request_outlasts_an_outage(cluster, clock, log):

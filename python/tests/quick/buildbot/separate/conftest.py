@@ -29,3 +29,13 @@ def world(request, cluster, client, _basedir, monkeypatch):
 def role(monkeypatch):
     """Change sources move only with the role of the active master, as with ``standby=True``."""
     monkeypatch.setattr(Separate, "has_role", True)
+
+
+@pytest.fixture
+def a(world):
+    return world.another("a")
+
+
+@pytest.fixture
+def b(world):
+    return world.another("b")

@@ -19,7 +19,7 @@ from holdfast._lease.claim_watch import ClaimWatch
 from holdfast.buildbot.connectors import calls
 from holdfast.buildbot.core import cluster
 from holdfast.buildbot.separate import layout
-from holdfast.errors import LimitReached, NotApplied, OtherCluster, SessionExpired
+from holdfast.errors import AccessDenied, LimitReached, NotApplied, OtherCluster, SessionExpired
 from tests.support.scale import HANG
 
 from .. import edges
@@ -34,6 +34,10 @@ def outage():
 
 def no_leader():
     return NotApplied("no leader")
+
+
+def no_access():
+    return AccessDenied("DENIED", "no access")
 
 
 def no_session():

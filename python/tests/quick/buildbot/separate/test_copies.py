@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 
 from holdfast.buildbot.core.claim import ClaimLost
-from holdfast.buildbot.core.cluster import BRIEF_S
+from holdfast.buildbot.core.cluster import BRIEF_S, Position
 from holdfast.buildbot.core.ownership import REFUSED_S
-from holdfast.errors import AccessDenied, LimitReached, NotApplied
+from holdfast.buildbot.separate import mirror
+from holdfast.errors import LimitReached, NotApplied
 
 from .services import SOURCE, read, store
-from .surroundings import no_quota
+from .surroundings import no_access, no_quota
 from .values import Value
 
 WITHOUT = "is used without the cluster"
@@ -43,10 +44,10 @@ def test_state_from_before_the_plugin_is_used_if_the_cluster_has_none(world, the
 
 
 def test_waiting_master_reads_the_state_of_a_source_but_does_not_seed_it(world):
-    value = Value(world, SOURCE, "Poller")
-    value.copy = "old"
     world.rival_claims()
     world.start()
+    value = Value(world, SOURCE, "Poller")
+    value.copy = "old"
     assert (value.get(), value.shared) == ("old", None)
     world.network.fail()
     assert value.get() == "old"
@@ -152,7 +153,7 @@ def test_refusal_is_not_hidden_by_the_copy(world, value):
 
 
 def test_master_that_knows_of_an_outage_does_not_wait_for_the_cluster(world):
-    world.network.fail("OpenLease", error=lambda: AccessDenied("DENIED", "no access"))
+    world.network.fail("OpenLease", error=no_access)
     source, value = world.start(), Value(world)
     value.set(1)
     world.wait(BRIEF_S)
@@ -185,6 +186,21 @@ def test_new_value_needs_the_cluster_except_while_buildbot_starts(world, value):
     world.master.initLock.acquire()
     assert new.create(lambda: 2) == 2
     world.master.initLock.release()
+
+
+@pytest.mark.parametrize(
+    ("is_restored", "ahead", "stands"), [(True, 1, "mine"), (True, -1, 1), (False, 1, 1)]
+)
+def test_copy_from_another_cluster_wins_if_it_is_later_than_a_restored_value(
+    world, value, monkeypatch, is_restored, ahead, stands
+):
+    state = world.client.state
+    written = state.get(state.get_object_id("counter", "Step"), value.key).mod_revision
+    at = Position("earlier", written + ahead)
+    world.result(mirror.Mirror(world.stock_state).store(value.id, value.key, "mine", at))
+    monkeypatch.setattr(mirror, "RESTORED_MIN", 0 if is_restored else mirror.RESTORED_MIN)
+    world.configure(share=[])
+    assert (value.get(), value.shared) == (stands, stands)
 
 
 def test_preferred_copies_replace_only_values_that_they_were_not_copied_from(world, value):

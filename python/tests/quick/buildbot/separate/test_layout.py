@@ -30,7 +30,7 @@ def test_added_plugin_waits_for_the_running_poll_and_goes_on_from_its_state(worl
     assert source.doPoll.running
     rest.end()
     world.settle()
-    assert (world.owner, world.seen, source.activations) == (ME, 1, 2)
+    assert (world.owner, world.seen, source.activations) == (ME, 1, 3)
 
 
 def test_removed_plugin_leaves_the_source_and_its_state_to_buildbot(world):

@@ -16,7 +16,6 @@ from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.triggerable import Triggerable
 from buildbot.schedulers.trysched import Try_Jobdir
 from buildbot.steps.shell import ShellCommand
-from buildbot.steps.trigger import Trigger
 from buildbot.util import epoch2datetime
 
 from holdfast.buildbot.core.cluster import Cluster, ClusterSettings
@@ -52,9 +51,9 @@ class Site:
             cluster.endpoints, world.client.namespace, credential=cluster.credential
         )
         self.cluster = Cluster(settings, master)
-        self.finder, self.settings = "poller", {"poller": "equal"}
+        self.finder, self.url = "poller", "r"
         self.keeper = keeper.Keeper(
-            master, self.cluster, lambda: False, lambda _id: self.finder, lambda: self.settings
+            master, self.cluster, lambda: False, lambda _id: self.finder, frozenset(["poller"])
         )
         self.run(self.keeper.start())
 
@@ -71,7 +70,7 @@ class Site:
 
     def find(self, revision, branch="main", **more):
         """Adds a change; returns its source stamp."""
-        stamp = {"revision": revision, "branch": branch, "repository": "r", "project": ""}
+        stamp = {"revision": revision, "branch": branch, "repository": self.url, "project": ""}
         self.run(self.updates.addChange(author="a", comments="", **stamp, **more))
         return {**stamp, "codebase": ""}
 
@@ -153,34 +152,41 @@ def build_with(site, command):
     site.master.config.builders = [BuilderConfig("b", workernames=[site.name], factory=factory)]
 
 
-@pytest.mark.parametrize("what", ["hook", "source", "scheduler", "builder", "only workers"])
-def test_masters_that_differ_build_as_on_stock(sites, what):
+@pytest.mark.parametrize(
+    ("old", "new", "ran"),
+    [
+        (None, None, ["old"]),
+        (None, "poller", []),
+        ("poller", None, ["old"]),
+        ("unshared", "poller", ["old"]),
+        ("poller", "unshared", ["old"]),
+    ],
+)
+def test_only_a_shared_source_overtakes_and_never_an_unshared_one(sites, old, new, ran):
     a, b = sites
-    build_with(a, "make"), build_with(b, "deploy" if what == "builder" else "make")
-    if what == "hook":
-        a.finder = b.finder = None
-    elif what == "source":
-        b.settings = {"poller": "other"}
-    elif what == "scheduler":
-        b.schedule(AnyBranchScheduler(name="push", builderNames=["b"], branches=["main"]))
+    a.finder, b.finder = old, new
     a.push("old"), b.build("new")
-    assert a.build_all() == ([] if what == "only workers" else ["old"])
+    assert a.build_all() == ran
 
 
-def test_request_from_a_hook_is_overtaken_by_the_shared_source(sites):
+@pytest.mark.parametrize(("scheduler", "ran"), [("push", []), ("other", ["old"])])
+def test_order_goes_by_the_names_of_builder_and_scheduler(sites, scheduler, ran):
     a, b = sites
-    a.finder = None
-    a.push("old"), b.build("new")
-    b.settings = {"poller": "other"}
-    b.build("not shared")
-    assert a.build_all() == []
+    build_with(a, "make"), build_with(b, "deploy")
+    b.schedule(AnyBranchScheduler(name=scheduler, builderNames=["b"], branches=["main"]))
+    a.push("old"), b.build("new", scheduler=scheduler)
+    assert a.build_all() == ran
 
 
-def test_request_is_overtaken_though_its_source_was_reconfigured_since(sites):
+def test_each_master_may_have_its_own_login_and_the_cluster_gets_none(world, sites):
     a, b = sites
+    a.url, b.url = "https://secret-a@forge/r", "https://secret-b@forge/r"
+    a.config.collapseRequests = False
     a.push("old"), b.build("new")
-    a.settings = {"poller": "other"}
-    assert a.build_all() == []
+    assert "forge/r" in (told := str(world.stored("a", INBOX_CLASS)))
+    assert "secret" not in told
+    assert a.build_all() == ["old", "new"]
+    assert a.run(a.master.data.get(("buildsets", 2)))["sourcestamps"][0]["repository"] == a.url
 
 
 def test_repeat_has_the_properties_of_its_change_and_its_buildset(sites):
@@ -239,17 +245,6 @@ def test_awaited_child_is_left_to_its_parent_while_that_runs(sites, is_parent_ru
     if not is_parent_running:
         a.end(parent, RETRY)
     assert (a.begin(child) is not None) is is_parent_running
-
-
-def test_triggered_builds_are_not_ordered_if_their_parents_differ(sites):
-    for site, revision in zip(sites, ["old", "new"]):
-        trigger = Trigger(schedulerNames=["child"], set_properties={"to": site.name})
-        parent = BuilderConfig("parent", workernames=["w"], factory=BuildFactory([trigger]))
-        site.master.config.builders = [parent]
-        stamp = site.find(revision)
-        site.request(stamp, "child", parent_buildid=site.begin(site.request(stamp))[0])
-    a, b = sites
-    assert (b.build_all(), a.build_all()) == (["new"], ["old"])
 
 
 @pytest.mark.parametrize(("ends_first", "repeats"), [("new", ["new"]), ("old", [])])

@@ -89,16 +89,6 @@ def test_refused_source_moves_and_shows_no_finished_poll(world, monkeypatch, mak
 # guarantee: no-lost-change
 def test_gerrit_without_its_log_runs_on_each_master_even_without_the_cluster(world, monkeypatch):
     forge, other = Forge(world, monkeypatch), world.another("other")
-    world.start(gerrit()), other.start(gerrit())
+    world.start(gerrit(), share=[]), other.start(gerrit(), share=[])
     forge.push("a"), world.network.fail(), forge.push("b")
     assert world.changes == other.changes == ["a", "b"]
-
-
-def test_gerrit_is_shared_while_it_has_its_log(world, monkeypatch):
-    forge = Forge(world, monkeypatch)
-    world.start(gerrit())
-    for settings, owner in [({"http_url": "http://here"}, ME), ({}, None)]:
-        world.configure(gerrit(**settings))
-        assert (world.owner, len(forge.streams)) == (owner, 1)
-    forge.push("a")
-    assert world.changes == ["a"]

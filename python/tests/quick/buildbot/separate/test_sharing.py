@@ -1,209 +1,137 @@
-"""Masters share a change source and its progress only where its settings are equal."""
+"""Masters share the change sources that they name, and lose nothing when that changes."""
 
 # guarantee: one-poller-per-source, no-lost-change
 
-# ruff: noqa: N802
 from __future__ import annotations
 
-import json
-
 import pytest
-from buildbot.changes.bitbucket import BitbucketPullrequestPoller
 from buildbot.changes.gerritchangesource import GerritChangeSource
-from buildbot.changes.github import GitHubPullrequestPoller
 from buildbot.changes.gitpoller import GitPoller
-from buildbot.changes.hgpoller import HgPoller
-from buildbot.changes.p4poller import P4Source
 from buildbot.changes.pb import PBChangeSource
-from buildbot.changes.svnpoller import SVNPoller
-from twisted.internet import defer
+from buildbot.config.errors import capture_config_errors
+from buildbot.config.master import MasterConfig
 
-from holdfast.buildbot.core.cluster import RETRY_S
-from holdfast.buildbot.core.stored import MARKS_CLASS
+from holdfast.buildbot import Holdfast
+from holdfast.buildbot.core.logins import without_logins
+from holdfast.buildbot.core.outage import PAUSE_S
+from holdfast.buildbot.core.ownership import REFUSED_S
+from holdfast.buildbot.polling.poll_times import PERIOD_S
 
-from .services import INTERVAL_S, SOURCE, Pause
+from .pollers import Git, Numbered, Pulls, at, owners, poll, running
+from .services import SOURCE, FragilePoller, Poller, Scheduler, add, raising, store
+from .surroundings import no_access
+from .values import Value
 
-REMOTE = ["refs/heads/main", "refs/heads/release", "refs/tags/v1"]
-SECOND = f"{SOURCE} #2"
-
-
-def ending(text):
-    return lambda ref: ref.endswith(text)
-
-
-class Git(GitPoller):
-    """Has no repository. A poll finds all refs at ``tip``, and records where it has begun."""
-
-    tip = began_with = None
-    midway = staticmethod(lambda: None)
-    supports_lsremote_symref = True
-
-    def __init__(self, branches=None, url="url", **more):
-        super().__init__(url, name=SOURCE, branches=branches, pollInterval=INTERVAL_S, **more)
-
-    def _checkGitFeatures(self):
-        self.supports_lsremote_symref = True
-        return self.midway()
-
-    def _dovccmd(self, command, arguments, **_more):
-        if "--symref" in arguments:
-            return defer.succeed("ref: refs/heads/main\tHEAD\n1\tHEAD")
-        if command == "ls-remote":
-            wanted = tuple(one.rstrip("*") for one in arguments[2:]) or ""
-            refs = REMOTE if self.tip else []
-            return defer.succeed("\n".join(f"1\t{x}" for x in refs if x.startswith(wanted)))
-        return defer.succeed(self.tip if command in ("rev-parse", "rev-list") else "")
-
-    def _process_changes(self, _revision, _branch):
-        self.began_with = dict(self.lastRev)
+URL = "https://forge/app"
 
 
-class Numbered(P4Source):
-    """A poll ends at ``tip``, and records where it has begun."""
-
-    tip = began_with = None
-
-    def __init__(self, split_file):
-        super().__init__(name=SOURCE, split_file=split_file, pollInterval=INTERVAL_S)
-
-    def _poll(self):
-        if self.tip:
-            self.began_with, self.last_change = self.last_change, self.tip
-        return defer.succeed(None)
+def errors_of(*sources, **settings):
+    site = {"services": [Holdfast("127.0.0.1:1", **settings)], "change_source": list(sources)}
+    with capture_config_errors() as errors:
+        MasterConfig.loadFromDict(
+            {**site, "multiMaster": True, "buildbotNetUsageData": None}, "cfg"
+        )
+    return "\n".join(errors.errors)
 
 
-class Pulls(GitHubPullrequestPoller):
-    """Has one pull request, which is at ``tip``."""
-
-    tip = began_with = None
-
-    def __init__(self, branches=None, name=SOURCE):
-        super().__init__("owner", "repo", name=name, branches=branches)
-
-    @defer.inlineCallbacks
-    def poll(self):
-        if self.tip:
-            self.began_with = yield self._getCurrentRev(1)
-            yield self._setCurrentRev(1, self.tip)
+def with_login(login):
+    return URL.replace("//", f"//{login}@")
 
 
-def running(master):
-    [source] = master.master.change_svc
-    return source
-
-
-def poll(master, tip):
-    """Returns the progress from which a master's poll goes on."""
-    source = running(master)
-    master.wait(RETRY_S)
-    assert source.active
-    source.tip, source.began_with = tip, "no poll"
-    source.force()
-    master.settle()
-    source.tip = None
-    return source.began_with
-
-
-def owners(world):
-    found = world.client.changesources.list_changesources(active=True)
-    return {one.name: one.claimant.master_name for one in found}
-
-
-@pytest.fixture
-def a(world):
-    return world.another("a")
-
-
-@pytest.fixture
-def b(world):
-    return world.another("b")
+def test_missing_share_is_refused_with_the_choices():
+    said = errors_of(GitPoller(with_login("secret")), PBChangeSource(port=1))
+    assert all(one in said for one in (f"share=['{URL}']:", "share=[]:", "standby=True:"))
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "are_copies"),
+    ("settings", "said"),
     [
-        ({"branches": ["main", "release"]}, {"branches": ["release", "main"]}, True),
-        ({"branches": ending("main")}, {"branches": ending("main")}, True),
-        ({"only_tags": True}, {"only_tags": True}, True),
-        ({"workdir": "here"}, {"workdir": "there"}, True),
-        ({"url": "https://a:secret@forge/app"}, {"url": "https://forge/app"}, True),
-        ({"url": "https://forge/app@1"}, {"url": "https://forge/lib@1"}, False),
-        ({"url": "ann@forge:app"}, {"url": "bob@forge:app"}, False),
-        ({"branches": ["main", "release"]}, {"branches": ["release"]}, False),
-        ({"branches": True}, {"branches": ["main"]}, False),
-        ({"branches": ending("main")}, {"branches": ending("release")}, False),
-        ({"project": "one"}, {"project": "other"}, False),
+        ({"share": []}, ""),
+        ({"share": [URL, "logged"]}, ""),
+        ({"share": [with_login("other-secret")]}, ""),
+        ({"share": ["app"]}, f"'app', which is not in c['change_source']; it can name ['{URL}', "),
+        ({"share": ["PBChangeSource:1"]}, "cannot catch up"),
+        ({"share": ["stream"]}, "cannot catch up"),
+        ({"share": [], "standby": True}, "no standby; remove it"),
+        ({"share": [], "database": "shared"}, "no standby; remove it"),
     ],
 )
-def test_only_equal_pollers_wait_for_each_other(a, b, one, other, are_copies):
-    a.start(Git(**one)), b.start(Git(**other))
-    assert owners(a) == ({SOURCE: "a"} if are_copies else {SOURCE: "a", SECOND: "b"})
+def test_share_is_checked(settings, said):
+    logged = GerritChangeSource("here", "me", http_url="http://here", name="logged")
+    others = PBChangeSource(port=1), GerritChangeSource("here", "me", name="stream"), logged
+    found = errors_of(GitPoller(with_login("secret")), *others, **settings)
+    assert (said in found, bool(found), "secret" in found) == (True, bool(said), False)
+
+
+def test_share_is_a_list():
+    with capture_config_errors() as errors:
+        Holdfast(share=with_login("secret"))
+    assert errors.errors == [f"Holdfast: share must be a list of names, is '{URL}'"]
+
+
+@pytest.mark.parametrize(("share", "is_refused"), [([URL], True), ([], False)])
+def test_one_claim_cannot_serve_two_sources(share, is_refused):
+    found = errors_of(*(GitPoller(with_login(one)) for one in "ab"), share=share)
+    assert ("rename one" in found) is is_refused
 
 
 @pytest.mark.parametrize(
-    ("kind", "common", "setting"),
+    ("text", "shown"),
     [
-        (BitbucketPullrequestPoller, {"slug": "repo"}, "owner"),
-        (BitbucketPullrequestPoller, {"owner": "owner"}, "slug"),
-        (GerritChangeSource, {"username": "me", "http_url": "http://here"}, "gerritserver"),
-        (GitHubPullrequestPoller, {"repo": "repo"}, "owner"),
-        (GitHubPullrequestPoller, {"owner": "owner"}, "repo"),
-        (GitHubPullrequestPoller, {"owner": "owner", "repo": "repo"}, "baseURL"),
-        (HgPoller, {"workdir": "hg"}, "repourl"),
-        (P4Source, {}, "p4port"),
-        (P4Source, {}, "p4base"),
-        (SVNPoller, {}, "repourl"),
+        ("https://me:se@cret@forge/app@1", "https://forge/app@1"),
+        ("GerritEventLogPoller:http://token@forge", "GerritEventLogPoller:http://forge"),
+        ("svn://me:secret@forge/app", "svn://me@forge/app"),
+        *((one, one) for one in ("ssh://ann@forge:22/app@1", "ann@forge:app", "https://forge/a@b")),
     ],
 )
-def test_sources_of_two_repositories_are_no_copies(a, b, kind, common, setting):
-    idle = type("Idle", (kind,), {"activate": lambda _: None, "deactivate": lambda _: None})
-    for master, value in ((a, "one"), (b, "other")):
-        source = idle(**common, **{setting: value})
-        source.name = SOURCE
-        master.start(source)
-    assert owners(a) == {SOURCE: "a", SECOND: "b"}
+def test_login_is_removed_unless_it_selects_the_repository(text, shown):
+    assert without_logins(text) == shown
 
 
-def test_each_repository_under_one_name_has_its_own_progress(a, b):
-    a.start(Git(["main"], "app")), poll(a, "1"), b.start(Git(["main"], "lib"))
-    assert [poll(b, "2"), poll(a, "3"), poll(b, "4")] == [{}, {"main": "1"}, {"main": "2"}]
+def test_named_source_has_one_claim_and_one_progress_whatever_its_settings(a, b):
+    a.start(Git(["main"])), poll(a, "1"), b.start(Git(["main", "release"]))
+    assert (owners(a), running(b).active) == ({SOURCE: "a"}, False)
+    a.configure(), b.network.announce_grant()
+    assert poll(b, "2") == {"main": "1"}
 
 
-@pytest.mark.parametrize(("setting", "value"), [("branches", ["main", "new"]), ("repourl", "new")])
-def test_poller_that_changes_its_own_settings_goes_on_and_stays_shared(a, b, setting, value):
-    source = a.start(Git(["main"]))
-    b.start(Git(["main"]))
-    source.midway = lambda: setattr(source, setting, value)
-    poll(a, "1")
-    assert (poll(a, "2"), a.stored(SOURCE, "Git")["lastRev"]) == ({"main": "1"}, {"main": "2"})
-    a.configure(Git(["main"]))
-    assert (poll(a, "3"), owners(a)) == ({"main": "2"}, {SOURCE: "a"})
+@pytest.mark.parametrize("repository", ["app", "long" * 40])
+def test_masters_with_their_own_logins_share_a_source_and_store_no_login(a, b, repository):
+    name = f"https://forge/{repository}"
+    for master in (a, b):
+        source = Git(name=name.replace("//", f"//secret-{master.master.name}@"))
+        master.start(source, share=[name])
+    poll(a, "1"), running(b).force(), a.wait(PERIOD_S)
+    assert owners(a) == {name: "a"}
+    listed = b.result(b.master.db.changesources.getChangeSources(active=True))
+    assert [one.name for one in listed] == [running(b).name]
+    a.configure(share=[name]), b.network.announce_grant()
+    assert poll(b, "2") == {"main": "1"}
+    assert "secret" not in a.everything
 
 
-@pytest.mark.parametrize("branches", [["release"], ending("v1"), None])
-def test_first_poll_of_a_new_master_with_other_settings_adds_nothing(a, b, branches):
-    a.start(Git(["main"])), poll(a, "m1")
-    b.start(Git(branches))
-    assert poll(b, "r1") == {}
+@pytest.mark.parametrize("kind", [Git, Numbered, Pulls])
+def test_unshared_source_runs_as_on_stock_even_without_the_cluster(a, b, kind):
+    a.network.fail("OpenLease", error=no_access)
+    a.start(kind(), share=[]), b.start(kind(), share=[])
+    found = [poll(a, "1"), poll(b, "2"), poll(a, "3"), poll(b, "4")]
+    assert found == (
+        [{}, {}, {"main": "1"}, {"main": "2"}] if kind is Git else [None, None, "1", "2"]
+    )
+    a.network.mend(), a.wait(REFUSED_S + PERIOD_S)
+    assert (owners(a), kind.__name__ in a.everything, "pull_request" in a.everything) == (
+        {},
+        False,
+        False,
+    )
 
 
-def test_progress_and_ancestors_belong_to_the_settings_whoever_starts_first(a, b):
-    a.start(Git(["main"])), b.start(Git())
-    poll(a, "1"), poll(b, "2"), poll(a, "3")
-    a.configure(), b.configure()
-    b.start(Git()), a.start(Git(["main"]))
-    assert (poll(b, "4"), poll(a, "5")) == ({"refs/heads/main": "2"}, {"main": "3"})
-    assert a.stored(SOURCE, "Git") == {
-        "lastRev": {"main": "5"},
-        "holdfast_ancestors": {"main": "5"},
-    }
-    assert a.stored(SECOND, "Git")["holdfast_ancestors"] == {"refs/heads/main": "4"}
-
-
-@pytest.mark.parametrize(("kind", "setting"), [(Numbered, ending), (Pulls, lambda one: [one])])
-def test_positions_and_pull_requests_belong_to_the_settings(a, b, kind, setting):
-    a.start(kind(setting("main"))), poll(a, 1), b.start(kind(setting("release")))
-    assert [poll(b, 2), poll(a, 3), poll(b, 4)] == [None, 1, 2]
+def test_state_of_an_unshared_poll_is_local_under_any_name_but_not_that_of_its_builds(world):
+    own, other = Value(world, "own"), Value(world)
+    scheduler = Scheduler(lambda: world.master.db.state.setState(other.id, other.key, 2))
+    world.start(share=[], schedulers=[scheduler])
+    world.poll(lambda _: world.master.db.state.setState(own.id, own.key, 1), add("a"))
+    assert (own.copy, own.shared, other.shared) == (1, None, 2)
 
 
 def test_pull_requests_belong_to_the_name_and_the_first_one_keeps_the_plain_object(a, b):
@@ -212,165 +140,76 @@ def test_pull_requests_belong_to_the_name_and_the_first_one_keeps_the_plain_obje
     assert a.stored("owner/repo", "GitHubPullrequestPoller") == {"pull_request1": 3}
 
 
-def test_further_name_continues_from_the_pull_requests_that_its_master_has_seen(a):
-    a.start(Pulls()), poll(a, 1), a.configure(Pulls(name="other"))
-    assert poll(a, 2) == 1
+@pytest.mark.parametrize("before", [{"has_plugin": False}, {"share": []}], ids=str)
+def test_master_that_begins_to_share_polls_once_from_its_own_progress(a, b, before):
+    a.start(Git(), **before), poll(a, "1"), a.configure(**before)
+    b.start(Git()), poll(b, "2")
+    source = a.start(at("2", Git()))
+    assert (source.began_with, source.active, owners(a)) == ({"main": "1"}, False, {SOURCE: "b"})
+    poll(b, "3"), a.configure(has_plugin=False)
+    assert a.start(at("3", Git())).began_with is None
 
 
-def test_pollers_of_two_classes_are_no_copies_because_buildbot_keeps_their_state_apart(a, b):
-    a.start(Git()), b.start(type("Other", (Git,), {})())
-    assert owners(a) == {SOURCE: "a", SECOND: "b"}
+def test_running_poller_of_numbers_catches_up_from_its_memory(a, b):
+    source = a.start(Numbered(), has_plugin=False)
+    poll(a, 1), b.start(Numbered()), poll(b, 2)
+    a.configure(at(2, source))
+    assert (source.began_with, source.active) == (1, False)
 
 
-def test_master_that_joins_other_settings_goes_on_from_their_position(a, b):
-    a.start(Numbered(str.lower)), poll(a, 5), a.configure()
-    b.start(Numbered(str.upper)), poll(b, 9), b.configure(Numbered(str.lower))
-    assert poll(b, 10) == 5
-
-
-def test_marks_belong_to_the_settings(a, b):
-    a.start(Git(["main"])), a.configure()
-    marks = a.client.state.get_object_id(SOURCE, MARKS_CLASS)
-    a.client.state.set(marks, "key", b'"revision"')
-    b.start(Git(True)), poll(b, "1")
-    assert a.marks == ["revision"]
-
-
-def test_lone_master_keeps_its_claim_and_its_progress_through_a_reconfiguration(a):
-    a.start(Git(["main"])), poll(a, "1")
-    a.configure(Git(["main", "release"]))
-    assert (poll(a, "2"), owners(a)) == ({"main": "1"}, {SOURCE: "a"})
-
-
-def test_masters_that_are_reconfigured_in_turn_go_on_and_end_under_the_plain_name(a, b):
-    a.start(Git(["main"])), b.start(Git(["main"])), poll(a, "1")
-    b.configure(Git(True))
-    assert (poll(b, "2"), poll(a, "3")) == ({"main": "1"}, {"main": "1"})
-    a.configure(), a.start(Git(True)), a.configure()
-    assert poll(b, "4") == "no poll"
-    assert poll(b, "5") == {"refs/heads/main": "2", "refs/heads/release": "2"}
-    assert owners(a) == {SOURCE: "b"}
-    assert a.stored(SOURCE, "Git")["lastRev"]["refs/heads/main"] == "5"
-
-
-def test_retired_settings_leave_no_progress(world, a, b):
-    world.start(Git(True)), a.start(Git(["main"])), poll(a, "1")
-    a.configure(Git(["release"])), poll(a, "2")
-    b.start(Git(["main"]))
-    assert poll(b, "3") == {}
-    b.configure(Git(ending("v1"))), a.configure(Git(["main"]))
-    assert poll(a, "4") == {"release": "2"}
-
-
-@pytest.mark.parametrize("is_removed", [False, True])
-def test_master_that_is_down_keeps_its_progress_until_it_is_removed(a, b, is_removed):
-    b.start(Git(["main"])), poll(b, "1"), b.configure(), b.configure(has_plugin=False)
-    a.start(Git(["main"])), a.configure(Git(True)), poll(a, "2")
-    if is_removed:
-        a.client.removal.remove_master(a.client.masters.find_id("b"))
-    a.configure(Git(["main"]))
-    assert set(poll(a, "3").values()) == {"2" if is_removed else "1"}
-
-
-def test_replacement_for_a_removed_master_goes_on(a, b):
-    a.start(Git(["main"])), poll(a, "1"), a.configure(), a.configure(has_plugin=False)
-    a.client.removal.remove_master(a.client.masters.find_id("a"))
-    b.start(Git(["main"]))
+def test_owner_that_has_not_polled_yet_begins_where_the_catch_up_began(a, b):
+    a.start(Git(), has_plugin=False), poll(a, "1"), a.configure(has_plugin=False)
+    b.start(Git()), a.start(at("1", Git()))
     assert poll(b, "2") == {"main": "1"}
 
 
-def test_master_under_a_new_name_and_with_new_settings_goes_on(a):
-    a.start(Git(["main"])), poll(a, "1"), a.configure(), a.configure(has_plugin=False)
-    a.master.name = "renamed"
-    a.start(Git(True))
-    assert (poll(a, "2"), owners(a)) == ({"main": "1"}, {SOURCE: "renamed"})
+def test_copy_of_the_cluster_starts_no_poll_until_stock_has_changed_it(a, b):
+    a.start(Git()), poll(a, "1"), a.configure(has_plugin=False), b.start(Git()), poll(b, "2")
+    assert a.start(at("2", Git())).began_with is None
+    a.configure(), a.start(Git(), has_plugin=False), poll(a, "2"), a.configure(has_plugin=False)
+    assert a.start(at("3", Git())).began_with == {"main": "2"}
 
 
-@pytest.mark.parametrize(("then", "stored"), [("release", "1"), ("main", "2")])
-def test_poll_during_a_reconfiguration_is_stored_only_for_equal_settings(a, then, stored):
-    source = a.start(Git(ending("main")))
-    poll(a, "1")
-    source.midway, source.tip = (pause := Pause()), "2"
-    source.force(), a.settle()
-    reconfigure, rest = source.reconfigService, Pause()
-    source.reconfigService = lambda *args, **more: reconfigure(*args, **more).addCallback(
-        lambda _: rest()
+def test_catch_up_is_repeated_until_a_poll_succeeds(world):
+    world.start(FragilePoller(), has_plugin=False), world.poll(store(1))
+    world.source.plan(raising())
+    world.configure(world.source)
+    assert (world.owner, world.source.active, len(world.log.take_errors())) == (None, True, 1)
+    world.poll(store(2))
+    assert world.owner == world.master.name
+
+
+@pytest.mark.parametrize("kind", [Git, Numbered, Pulls])
+def test_waiting_master_that_ends_to_share_goes_on_from_the_cluster(a, b, kind):
+    b.start(kind()), poll(b, "1"), b.configure()
+    (
+        a.start(kind()),
+        b.start(source := kind(**{"pollAtLaunch": True} if kind is Git else {})),
+        poll(a, "2"),
     )
-    a.begin(a.configuring(Git(ending(then))))
-    pause.end(), a.settle()
-    found = a.stored(SOURCE, "Git")["lastRev"]
-    rest.end(), a.settle()
-    assert found == {"refs/heads/main": stored}
+    b.configure(at("2", source), share=[])
+    assert source.began_with in (None, {"main": "2"})
+    assert poll(b, "3") in ("2", {"main": "2"})
 
 
-def test_copy_that_the_cluster_interrupts_is_repeated(a, b):
-    b.start(Git(["main"])), poll(b, "1"), b.configure(), a.start(Git(["main"]))
-    a.network.fail("SetState", "lastRev", times=1)
-    a.configure(Git(True))
-    assert (poll(a, "2"), a.network.failed) == ({"main": "1"}, 1)
+def test_source_that_ends_to_share_waits_for_the_cluster(a, b):
+    a.start(Git()), b.start(Git()), poll(a, "1")
+    b.network.fail("ListState")
+    b.configure(Git(), share=[]), b.wait(3 * PAUSE_S)
+    assert (running(b).active, b.log.count("waits for its progress")) == (False, 1)
+    b.network.mend()
+    assert poll(b, "2") == {"main": "1"}
 
 
-def store_as_0_12_0(world, kind, **values):
-    for name in "ab":
-        world.client.masters.find_id(name)
-    found = world.client.state.get_object_id(SOURCE, kind)
-    for key, value in values.items():
-        world.client.state.set(found, key, json.dumps(value).encode())
+def test_sharing_again_goes_on_from_the_master_and_not_from_what_the_cluster_has_kept(a, b):
+    b.start(Git()), a.start(Git()), poll(b, "1")
+    a.configure(Git(), share=[]), poll(b, "2"), b.configure(), poll(a, "3")
+    a.configure(at("3", running(a)))
+    assert (poll(a, "4"), owners(a)) == ({"main": "3"}, {SOURCE: "a"})
 
 
-def test_each_poller_takes_its_branches_from_release_0_12_0(world, a, b):
-    store_as_0_12_0(world, "Git", lastRev={"main": "m", "refs/heads/release": "r"})
-    a.start(Git(["main"]))
-    assert poll(a, "1") == {"main": "m"}
-    b.start(Git(ending("release")))
-    assert poll(b, "2") == {"refs/heads/release": "r"}
-    world.start(Git(True))
-    assert poll(world, "3") == {}
-
-
-def test_poller_takes_its_branches_from_0_12_0_during_the_first_copy(world, a, b):
-    store_as_0_12_0(world, "Git", lastRev={"main": "m", "release": "r"})
-    a.network.fail("SetState", '"is_saved": true')
-    a.begin(a.configuring(Git(["main"]))), b.start(Git(["release"]))
-    a.network.mend()
-    assert (poll(a, "1"), poll(b, "2")) == ({"main": "m"}, {"release": "r"})
-
-
-def test_poller_from_0_12_0_inherits_no_marks_of_other_settings(world, a, b):
-    store_as_0_12_0(world, "Git", lastRev={"main": "m"})
-    a.start(Git(["main"]))
-    a.client.state.set(a.client.state.get_object_id(SOURCE, MARKS_CLASS), "key", b'"revision"')
-    b.start(Git(True))
-    assert a.stored(SECOND, MARKS_CLASS) == {}
-
-
-POSITIONS = {
-    "last_change": 9,
-    "holdfast_last_change": {"3f140c417d4eb080": [5, "a"], "5989abc2d29809e1": [9, "b"]},
-}
-
-
-def test_each_poller_takes_its_position_and_leaves_the_others_to_0_12_0(world, a, b):
-    store_as_0_12_0(world, "Numbered", **POSITIONS)
-    a.start(Numbered(str.lower))
-    assert (poll(a, 10), a.stored(SOURCE, "Numbered")) == (5, POSITIONS)
-    b.start(Numbered(str.upper))
-    assert (poll(b, 11), poll(a, 12)) == (9, 10)
-
-
-def test_interrupted_copy_of_a_position_from_0_12_0_is_repeated(world, a):
-    store_as_0_12_0(world, "Numbered", **POSITIONS)
-    a.client.removal.remove_master(a.client.masters.find_id("b"))
-    a.network.fail("SetState", "last_change", times=1)
-    a.begin(a.configuring(Numbered(str.lower)))
-    assert (poll(a, 10), a.network.failed) == (5, 1)
-
-
-class Listening(PBChangeSource):
-    def _register(self, _port):
-        pass
-
-
-def test_each_master_listens_for_sendchange_even_without_the_cluster(a, b):
-    a.configure(), b.configure(), a.network.fail()
-    assert [one.start(Listening(port=1)).active for one in (a, b)] == [True, True]
+def test_waiting_master_does_not_poll_while_its_settings_change(world):
+    world.rival_claims()
+    source = world.start(Poller(pollAtLaunch=True))
+    world.configure(source, watchdog=30)
+    assert (source.activations, source.polls) == (0, 0)

@@ -8,10 +8,14 @@ from buildbot.schedulers.basic import SingleBranchScheduler
 from .services import Poller
 
 
-def scheduler(branch="main"):
-    codebases = {name: {"repository": name, "revision": None} for name in ("app", "lib")}
+def scheduler(name="s"):
+    codebases = {one: {"repository": one, "revision": None} for one in ("app", "lib")}
     return SingleBranchScheduler(
-        "s", branch=branch, builderNames=["b"], codebases=codebases, createAbsoluteSourceStamps=True
+        name,
+        branch="main",
+        builderNames=["b"],
+        codebases=codebases,
+        createAbsoluteSourceStamps=True,
     )
 
 
@@ -52,8 +56,8 @@ def test_later_hook_replaces_a_shared_stamp(a):
     assert last_built(a) == {"app": "hook", "lib": "1"}
 
 
-@pytest.mark.parametrize(("source", "branch"), [("other", "main"), ("forge", ["main", "next"])])
-def test_other_source_or_scheduler_keeps_its_own_stamps(a, source, branch):
-    a.start(Poller(source), schedulers=[scheduler(branch)])
+@pytest.mark.parametrize(("source", "name", "app"), [("own", "s", "old"), ("forge", "other", None)])
+def test_other_source_or_scheduler_keeps_its_own_stamps(a, source, name, app):
+    a.start(Poller(source), schedulers=[scheduler(name)], share=[source])
     a.poll(push("lib", "1"))
-    assert last_built(a) == {"app": "old", "lib": "1"}
+    assert last_built(a) == {"app": app, "lib": "1"}

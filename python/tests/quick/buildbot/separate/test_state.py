@@ -95,7 +95,7 @@ def test_stored_none_counts_as_missing_but_is_not_replaced(world):
 
 @pytest.mark.parametrize("name", [SOURCE, LONG_NAME], ids=["short", "long"])
 def test_only_the_owner_writes_the_state_of_a_change_source(world, name):
-    world.start(Poller(name))
+    world.start(Poller(name), share=[name])
     value = Value(world, name, "Poller")
     value.set(1)
     world.stop_cleanly()

@@ -103,6 +103,7 @@ class World:
         config.schedulers = {one.name: one for one in schedulers}
         if has_plugin:
             settings.update(namespace=self.client.namespace, credential=self._cluster.credential)
+            settings.setdefault("share", [SOURCE, "other", "mine"])
             plugin = Holdfast(self._cluster.endpoints, lease=NEVER, **settings)
             config.services = {plugin.name: plugin}
         return self.master.configure(config)
@@ -159,6 +160,13 @@ class World:
     def seen(self):
         """The progress of the change source, from which its next owner would go on."""
         return self.stored(SOURCE, type(self.source).__name__).get("seen")
+
+    @property
+    def everything(self):
+        """All names and values in the cluster, as one text."""
+        state = self.client.state
+        found = [(one, state.list_state(one.id)) for one in state.list_objects()]
+        return str([found, self.client.changesources.list_changesources()])
 
     def stored(self, name, class_name):
         found = self.client.state.find_object_id(name, class_name)

@@ -66,8 +66,8 @@ class Poller(Scripted, ReconfigurablePollingChangeSource, StateMixin):
     """Sets its progress first, and then adds the new ``commits``. Each is an event before that."""
 
     def __init__(self, commits=(), on=None, **arguments):
-        arguments = {"pollInterval": POLL_S, "pollAtLaunch": True, **arguments}
-        super().__init__(on, name="poller", **arguments)
+        arguments = {"name": "poller", "pollInterval": POLL_S, "pollAtLaunch": True, **arguments}
+        super().__init__(on, **arguments)
         self.commits = list(commits)
 
     async def poll(self):

@@ -40,6 +40,12 @@ class Cluster:
     async def source_names(self):
         return set()
 
+    async def other_statuses(self):
+        return {}
+
+    async def remove_names(self, starts, _lists):
+        self.removed = starts
+
     async def read_state(self, _names, _kinds):
         self.asked.append("state")
         await self.delay()

@@ -7,7 +7,7 @@ import json
 import pytest
 from buildbot.changes.base import ChangeSource
 
-from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, SESSION_SECRET, copy_name
+from holdfast.buildbot.core.stored import COPIES, MARKS_CLASS, SESSION_SECRET, copy_name, mode_name
 from holdfast.buildbot.polling import poll_times
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.shared.services.migration import SLACK_S
@@ -58,6 +58,13 @@ def test_newer_progress_wins(site, age_s, copied, changes):
     site.start(Poller("abc"), ChangeSource(name="listener"))
     site.wait(2, 2)
     assert site.changes() == list(changes)
+
+
+def test_source_that_was_not_shared_goes_on_from_the_database(site):
+    site.sql("INSERT INTO object_state VALUES (2, ?, ?)", mode_name("poller"), '"unshared"')
+    site.start(Poller("abc"))
+    site.wait(2, 2)
+    assert site.changes() == ["b", "c"]
 
 
 def test_source_that_has_the_web_servers_name_brings_no_session_secret(site):

@@ -121,7 +121,7 @@ def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
     monkeypatch.delattr(Triggerable, "_buildset_complete_cb")
     with pytest.raises(ConfigErrors, match=r"4.3.0: Triggerable\._buildset_complete_cb\."):
         load()
-    load(services=[shared(database="separate")], mq={"type": "simple"})
+    load(services=[shared(database="separate", share=[])], mq={"type": "simple"})
 
 
 @pytest.mark.parametrize(

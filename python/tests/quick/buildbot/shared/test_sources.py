@@ -11,6 +11,7 @@ from buildbot.changes.gerritchangesource import GerritChangeSource
 from buildbot.changes.svnpoller import SVNPoller
 from twisted.internet.defer import CancelledError
 
+from holdfast.buildbot.polling import purge
 from holdfast.buildbot.polling.poll_times import FAILURES_MAX
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX
 from holdfast.buildbot.shared.services.holder import TenureEnded
@@ -188,3 +189,11 @@ def test_gerrits_event_and_its_time_are_stored_only_under_the_claim(site):
     receive("b", 2)
     assert (site.changes(), site.state(one.name), one.active) == (["a"], stored, False)
     assert (stored["last_event_ts"], site.cluster.asked) == (1, [])
+
+
+def test_login_in_a_name_reaches_no_record_or_status(site):
+    master = site.start(Poller("a", name="https://secret@forge/app"))
+    site.wait(purge.PERIOD_S, 2)
+    assert master.status["change_sources"] == ["https://forge/app"]
+    assert "secret" not in str([master.status, site.cluster.asked])
+    assert site.cluster.removed == ("https://secret@forge/app",)

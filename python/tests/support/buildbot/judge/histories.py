@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 MASTERS = ("a", "b", "c")
@@ -15,6 +15,8 @@ POLLERS = {
     "all": ("branches=True", "refs/heads/*"),
     "default": ("branches=None", "refs/heads/main"),
     "function": ("branches=lambda ref: ref.endswith('/release')", "refs/heads/release"),
+    "main-pattern": ("branches=re.compile('.*/main').match", "refs/heads/main"),
+    "release-pattern": ("branches=re.compile('.*/release').match", "refs/heads/release"),
     "tags": ("only_tags=True", "refs/tags/*"),
 }
 """The argument of each GitPoller, and the refs that it selects."""
@@ -31,6 +33,21 @@ class Setup:
     """A property of the scheduler of ``deploy``, and of both builders."""
     is_picky: bool = False
     """Whether the schedulers want only the hooks of odd commits. Not with a poller."""
+    is_shared: bool = True
+    """Whether ``share`` names the poller."""
+    has_plugin: bool = True
+    name: str | None = None
+    """The poller's name. None: one for each shared kind of poller, and otherwise its URL."""
+    login: str | None = None
+    """A token in the poller's URL, which is then its name."""
+    env: str = ""
+    """An entry in the builders' ``env``."""
+    category: str | None = None
+    """The poller's category."""
+
+    @property
+    def shares(self):
+        return self.poller is not None and self.is_shared and self.has_plugin
 
 
 @dataclass(frozen=True)
@@ -67,7 +84,7 @@ class Hook:
 
 @dataclass(frozen=True)
 class Start:
-    """Starts a new master with a setup, or a known one with the setup that it has."""
+    """Starts a new master with a setup, or a known one, by default with the setup that it has."""
 
     master: str
     setup: Setup | None = None
@@ -97,8 +114,25 @@ class WorkerLeaves:
 
 
 @dataclass(frozen=True)
+class WorkerHangs:
+    """Builds start, and end only when the worker returns."""
+
+    master: str
+
+
+@dataclass(frozen=True)
 class WorkerReturns:
     master: str
+
+
+@dataclass(frozen=True)
+class Backup:
+    pass
+
+
+@dataclass(frozen=True)
+class Restore:
+    pass
 
 
 @dataclass(frozen=True)
@@ -121,6 +155,8 @@ class World:
         self.running = set()
         self.without_worker = set()
         self.has_cluster = True
+        self.begins_to_share = False
+        """Whether the last event has made a master share a poller that it had for itself."""
 
     def tip(self, branch):
         return self.refs[f"refs/heads/{branch}"]
@@ -131,9 +167,9 @@ class World:
         return {ref: commit for ref, commit in self.refs.items() if fnmatchcase(ref, pattern)}
 
     def configuration(self, master):
-        """Equal for masters that may share their work. Without a poller, they share nothing."""
-        poller = self.setups[master].poller
-        return f"the hooks of {master}" if poller is None else f"the poller {poller!r}"
+        """Equal for masters that share their work."""
+        setup = self.setups[master]
+        return f"the poller {setup.poller!r}" if setup.shares else f"the master {master}"
 
     def has_running_copy(self, master):
         others = map(self.configuration, self.running - {master})
@@ -147,6 +183,7 @@ class World:
         return commit is not None
 
     def apply(self, event):
+        self.begins_to_share = False
         if isinstance(event, Commit):
             for _ in range(event.count):
                 self._commit(event.branch, self.tip(event.branch))
@@ -159,14 +196,16 @@ class World:
             # A poll takes the tags by name, which must be the order of their creation.
             self.refs[f"refs/tags/v{len(self.refs):02}"] = self.tip(event.branch)
         elif isinstance(event, (Start, Reconfigure)):
-            self.setups[event.master] = event.setup or self.setups[event.master]
+            before = self.setups.get(event.master, event.setup)
+            self.setups[event.master] = event.setup or before
+            self.begins_to_share = self.setups[event.master].shares and not before.shares
             self.running.add(event.master)
         elif isinstance(event, Kill):
             self.running.remove(event.master)
             self.apply(event.then)
         elif isinstance(event, Stop):
             self.running.remove(event.master)
-        elif isinstance(event, WorkerLeaves):
+        elif isinstance(event, (WorkerLeaves, WorkerHangs)):
             self.without_worker.add(event.master)
         elif isinstance(event, WorkerReturns):
             self.without_worker.remove(event.master)
@@ -191,10 +230,10 @@ def listing(history):
 class _Author:
     """Leaves out the events after which the plugin differs from stock on purpose.
 
-    - Nobody polls during an outage, and a later poll cannot see what has come and gone, or which
-      branch had a commit first. So an outage has no force push, fast-forward or new poller.
-    - A master that joins a dead master's poller continues its progress, where stock has none.
-    - A master is not reconfigured while it has requests, which no equal master would build.
+    - No shared source polls in an outage, and a later poll cannot see what has come and gone, or
+      which branch had a commit first. So an outage has no force push, fast-forward or new poller.
+    - A master that joins a dead or former poller continues its progress, where stock has none.
+    - A master is not reconfigured while it has requests, which no other master would build.
     """
 
     def __init__(self, chance):
@@ -204,6 +243,8 @@ class _Author:
         pollers = chance.sample(sorted(POLLERS), 3)
         is_alike = chance.random() < 0.5
         self._polling = [Setup(one, "site" if is_alike else one) for one in pollers]
+        self._unshared = [replace(one, is_shared=False) for one in self._polling]
+        self._used = set()
         self._hooked = set(chance.sample(MASTERS, chance.choice([0, 2, 3])))
 
     def write(self):
@@ -226,6 +267,7 @@ class _Author:
         for event in events:
             self._world.apply(event)
             self._history.append(event)
+            self._used.update(self._world.setups.values())
 
     def _pollers_of(self, refs):
         setups = self._world.setups.values()
@@ -262,9 +304,10 @@ class _Author:
             if master in world.without_worker:
                 events += [(6, kill), (1, WorkerReturns(master))]
                 continue
-            events += [(1, kill), (1.5, WorkerLeaves(master))]
+            events += [(1, kill), (0.8, WorkerLeaves(master)), (0.8, WorkerHangs(master))]
             if world.setups[master].poller is not None:
-                others = [one for one in self._joinable() if one != world.setups[master]]
+                setups = self._joinable() if world.setups[master].shares else self._unshared
+                others = [one for one in setups if one != world.setups[master]]
                 events += [(2 / len(others), Reconfigure(master, one)) for one in others]
         options += [(weight, lambda one=one: self._add(one)) for weight, one in events]
         weights, acts = zip(*options)
@@ -273,12 +316,13 @@ class _Author:
     def _joinable(self):
         world = self._world
         alive = {world.setups[one] for one in world.running}
-        return [one for one in self._polling if one in alive or one not in world.setups.values()]
+        return [one for one in self._polling if one in alive or one not in self._used]
 
     def _add_master(self):
         chance, world = self._chance, self._world
         master = MASTERS[len(world.setups)]
         options = {one: 4 if one in world.setups.values() else 1 for one in self._joinable()}
+        options.update(dict.fromkeys(self._unshared, 0.7))
         if master in self._hooked:
             options.update({Setup(None): 0.5, Setup(None, master, is_picky=True): 0.5})
         self._add(Start(master, *chance.choices(list(options), list(options.values()))))

@@ -22,7 +22,7 @@ class Cause(enum.Enum):
     RETURN = enum.auto()
     """Its master has started. It may find commits on another branch than the one they came to."""
     COPY = enum.auto()
-    """Its master has joined a running master with an equal poller, which has seen the commit."""
+    """Its master has joined a running master that shares its poller, which has seen the commit."""
 
 
 @dataclass(frozen=True)
@@ -43,6 +43,8 @@ class Request:
     """If not, it was skipped."""
     is_repeat: bool
     """Whether the plugin has requested it, to follow an older commit."""
+    is_shared: bool = True
+    """Whether its master shares a poller."""
 
     @property
     def lane(self):
@@ -67,8 +69,19 @@ def faults(stock, plugin):
         "not built on stock": _foreign(wanted, built),
         "built last, and older than on stock": _stale(stock, plugin),
         "built too often": _doubled(wanted, built),
+        "unshared, and only on stock": _unmatched(stock, plugin),
+        "unshared, and not on stock": _unmatched(plugin, stock),
     }
     return [f"{one.configuration}: {what}: {one}" for what in found for one in found[what]]
+
+
+def _unmatched(requests, others):
+    """A master that shares nothing makes the same requests after the same events."""
+    left = Counter((one.work, one.step) for one in others)
+    for one in requests:
+        left[one.work, one.step] -= 1
+        if not one.is_shared and left[one.work, one.step] < 0:
+            yield one
 
 
 def _lost(wanted, plugin):
@@ -104,7 +117,7 @@ def _stale(stock, plugin):
 
 
 def _doubled(wanted, built):
-    """Equal pollers build once what stock's find together. Each hook builds on its master."""
+    """Shared pollers build once what stock's find together. Each hook builds on its master."""
     occasions = defaultdict(set)
     for one in wanted:
         occasions[one.work].add((one.step, one.master if one.cause is Cause.HOOK else None))

@@ -119,7 +119,8 @@ def configuration(basedir, ports, repository, plugin):
     services = [Probe(), Summary([BuildSetCombinedStatusGenerator(text)], name="summary")]
     if plugin is not None:
         cut.install(basedir, plugin["endpoints"])
-        services.append(Holdfast(everywhere=["Probe"], **plugin))
+        share = {"share": ["git"]} if hasattr(Holdfast, "share") and not plugin["standby"] else {}
+        services.append(Holdfast(everywhere=["Probe"], **share, **plugin))
     poller = GitPoller(repository, name="git", branch="main", pollInterval=LONG, pollAtLaunch=True)
     return {
         "workers": [Worker("w", "secret")],

@@ -65,11 +65,14 @@ class Layout:
         if self.name == STOCK:
             return site
         from holdfast.buildbot import Holdfast
+        from holdfast.buildbot.polling.pollers import can_catch_up
         from holdfast.buildbot.supervised.configuration import with_plugin
 
         if self.name == SUPERVISED:
             return with_plugin(site, supervisor)
-        plugin = Holdfast(self.node, namespace=self.namespace, lease=HANG, **SETTINGS[self.name])
+        sources = filter(can_catch_up, site.get("change_source", []))
+        settings = SETTINGS[self.name] or {"share": [one.name for one in sources]}
+        plugin = Holdfast(self.node, namespace=self.namespace, lease=HANG, **settings)
         if plugin.is_shared:
             site = {**site, "multiMaster": True, "mq": {"type": "holdfast"}}
         return {**site, "services": [*site.get("services", []), plugin]}

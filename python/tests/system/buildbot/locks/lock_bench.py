@@ -99,7 +99,7 @@ class Bench:
 @contextlib.contextmanager
 def running(site, cluster, name, *, has_plugin=True, **settings):
     """A bench with a new master, in a namespace of this name."""
-    plugin = {"endpoints": cluster.text, "namespace": name, "lease": LEASE, **settings}
+    plugin = {"endpoints": cluster.text, "namespace": name, "lease": LEASE, "share": [], **settings}
     master = site.master(name, _config(plugin if has_plugin else None), IMPORT)
     with ThreadPoolExecutor() as threads, cluster.client(namespace=name) as client:
         try:

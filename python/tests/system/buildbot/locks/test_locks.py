@@ -40,7 +40,7 @@ def load(services, *, builder=(), step=(), worker=()):
 @pytest.mark.parametrize("place", ["builder", "step", "worker"])
 def test_lock_without_the_plugin_is_a_configuration_error(place):
     locks = {place: [HoldfastLock("n" * 1024, maxCount=2**63).access("counting")]}
-    load([Holdfast("127.0.0.1:1", build_grace=5)], **locks)
+    load([Holdfast("127.0.0.1:1", share=[], build_grace=5)], **locks)
     with pytest.raises(ConfigErrors, match=r"HoldfastLock\('n+'\) needs util.Holdfast"):
         load([], **locks)
 
@@ -68,7 +68,12 @@ def test_lines_of_the_guide_load():
     names = {"c": {"builders": []}, "util": util, "steps": steps}
     exec(block, names)
     workers = [Worker("w", "secret")]
-    site = {"workers": workers, "services": [Holdfast("127.0.0.1:1")], **SITE, **names["c"]}
+    site = {
+        "workers": workers,
+        "services": [Holdfast("127.0.0.1:1", share=[])],
+        **SITE,
+        **names["c"],
+    }
     assert len(MasterConfig.loadFromDict(site, "master.cfg").builders) == 2
 
 

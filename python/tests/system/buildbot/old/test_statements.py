@@ -32,7 +32,7 @@ site['builders'][0].locks = [util.HoldfastLock('lock').access('exclusive')]
 SETUPS = [
     pytest.param({"standby": True}, id="standby"),
     pytest.param(None, id="supervised"),
-    pytest.param({}, id="separate", marks=pytest.mark.full),
+    pytest.param({"share": ["git"]}, id="separate", marks=pytest.mark.full),
     pytest.param({"database": "shared"}, id="shared", marks=pytest.mark.full),
     pytest.param(
         {"database": "shared", "standby": True}, id="shared-standby", marks=pytest.mark.full
@@ -111,6 +111,9 @@ def test_history_makes_no_statement_read_more(site, cluster, tmp_path, request, 
     settings = {"endpoints": cluster.text, "namespace": uuid.uuid4().hex, **(plugin or {})}
     if plugin is not None:
         config += f"site['services'] = [util.Holdfast(**{settings})]\n"
+    if "share" in settings:
+        config += "from buildbot.plugins import changes\n"
+        config += "site['change_source'] = [changes.GitPoller('/nowhere', name='git')]\n"
     if is_shared:
         config += "site.update(multiMaster=True, mq={'type': 'holdfast'})\n"
     with Rig(site, tmp_path, request.getfixturevalue("postgresql") if is_shared else None) as rig:

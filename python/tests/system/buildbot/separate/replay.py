@@ -19,8 +19,20 @@ from .steering import IDLE, LAYOUT
 
 NO_WORKER = "no-worker"
 """While this file is in a master's directory, no build starts there."""
+HANGS = "hangs"
+"""While this file is in a master's directory, no build ends there."""
+URL = "https://forge.invalid/project"
+"""Git replaces it with the repository's path."""
 SITE = """
-import os
+import os, re
+from buildbot.process.buildstep import BuildStep
+from buildbot.util import asyncSleep
+
+class Work(BuildStep):
+    async def run(self):
+        while os.path.exists(os.path.join(self.master.basedir, {hangs!r})):
+            await asyncSleep(0.1)
+        return 0
 
 def has_worker(builder, worker, request):
     return not os.path.exists(os.path.join(builder.master.basedir, {no_worker!r}))
@@ -30,7 +42,8 @@ c['builders'] = [
     util.BuilderConfig(
         name,
         workernames=['w'],
-        factory=util.BuildFactory(),
+        factory=util.BuildFactory([Work()]),
+        env=dict(ENTRY={env!r}),
         properties=dict(owner={target!r}),
         collapseRequests=rule,
         canStartBuild=has_worker,
@@ -43,6 +56,11 @@ c['schedulers'] = [
     )
     for name, given in [('build', dict()), ('deploy', dict(target={target!r}))]
 ]
+"""
+POLLER = """
+key = 'url.' + {path!r} + '.insteadOf'
+os.environ.update(GIT_CONFIG_COUNT='1', GIT_CONFIG_KEY_0=key, GIT_CONFIG_VALUE_0={url!r})
+c['change_source'] = [changes.GitPoller({url!r}, {refs}, pollInterval=86400, **{more!r})]
 """
 POLL = f"""
 [source] = master.change_svc
@@ -67,7 +85,8 @@ JOIN buildset_sourcestamps link ON link.buildsetid = r.buildsetid
 JOIN sourcestamps ON sourcestamps.id = link.sourcestampid
 LEFT JOIN buildset_properties p ON p.buildsetid = r.buildsetid AND property_name = 'target'
 LEFT JOIN builds ON builds.buildrequestid = r.id
-ORDER BY builds.id
+GROUP BY r.id
+ORDER BY max(builds.id)
 """
 
 
@@ -145,44 +164,67 @@ class Replay(contextlib.AbstractContextManager):
         elif isinstance(event, events.Start):
             self._start(event.master, release)
         elif isinstance(event, events.Reconfigure):
-            reconfigure(master, self._config(event.setup))
+            reconfigure(master, self._config(event.master))
         elif isinstance(event, events.Kill):
             master.kill()
         elif isinstance(event, events.Stop):
             master.stop()
         elif isinstance(event, events.WorkerLeaves):
             (master.path / NO_WORKER).touch()
+        elif isinstance(event, events.WorkerHangs):
+            (master.path / HANGS).touch()
         elif isinstance(event, events.WorkerReturns):
-            (master.path / NO_WORKER).unlink()
+            for name in (NO_WORKER, HANGS):
+                (master.path / name).unlink(missing_ok=True)
             self._ask(event.master, "master.botmaster.maybeStartBuildsForAllBuilders()")
-        elif isinstance(event, events.ClusterFails) and self._cluster:
-            self._cluster.kill()
-            is_away = f"{LAYOUT}return layout._ownership.is_away"
-            running = self.world.running
-            self._wait(lambda: all(self._ask(one, is_away) for one in running), "all have noticed")
-        elif isinstance(event, events.ClusterReturns) and self._cluster:
-            self._cluster.up()
+        elif self._cluster:
+            self._act_on_cluster(event)
 
-    def _config(self, setup):
+    def _act_on_cluster(self, event):
+        backup, noticed = self._path / "backup", None
+        if isinstance(event, events.ClusterFails):
+            self._cluster.kill()
+            noticed = "layout._ownership.is_away"
+        elif isinstance(event, events.ClusterReturns):
+            self._cluster.up()
+        elif isinstance(event, events.Backup):
+            self._cluster.run("backup", str(backup))
+        elif isinstance(event, events.Restore):
+            self._cluster.restore(backup)
+            noticed = "bool(x := layout._ownership.lease) and x.lease.id > 10**15"
+        for name in self.world.running if noticed else ():
+            self._wait(lambda name=name: self._ask(name, f"{LAYOUT}return {noticed}"), noticed)
+
+    def _config(self, master):
+        setup = self.world.setups[master]
         wanted = "util.ChangeFilter(category='odd')" if setup.is_picky else None
-        text = SITE.format(no_worker=NO_WORKER, target=setup.target, wanted=wanted)
+        files = {"no_worker": NO_WORKER, "hangs": HANGS}
+        text = SITE.format(**files, target=setup.target, wanted=wanted, env=setup.env)
+        name = setup.name or (setup.poller if setup.is_shared and not setup.login else None)
         if setup.poller is not None:
-            poller = f"{str(self._repository)!r}, {events.POLLERS[setup.poller][0]}"
-            text += f"c['change_source'] = [changes.GitPoller({poller}, pollInterval=86400)]\n"
-        return text + (holdfast(self._cluster, "judge") if self._cluster else "")
+            text += POLLER.format(
+                path=str(self._repository),
+                url=URL.replace("//", f"//{setup.login}@") if setup.login else URL,
+                refs=events.POLLERS[setup.poller][0],
+                more={"name": name, "category": setup.category},
+            )
+        if not (self._cluster and setup.has_plugin):
+            return text
+        share = [name or URL] if setup.shares else []
+        return text + holdfast(self._cluster, "judge", None if master in self._released else share)
 
     def _start(self, name, release):
         if name not in self._masters:
             directory = f"{self._path.parent.name}-{self._path.name}-{name}"
-            config = self._config(self.world.setups[name])
-            self._masters[name] = self._site.master(directory, config)
+            self._masters[name] = self._site.master(directory, "")
         master = self._masters[name]
         if name in self._released:
             self._released.remove(name)
             shutil.rmtree(master.path / "released")
-        if release:
+        if release and self.world.setups[name].has_plugin:
             self._released.add(name)
-        with released(master, release) if release else contextlib.nullcontext():
+        master.configure(self._config(name))
+        with released(master, release) if name in self._released else contextlib.nullcontext():
             master.start().wait_running()
 
     def _send_hook(self, hook):
@@ -192,7 +234,7 @@ class Replay(contextlib.AbstractContextManager):
             "comments": str(commit),
             "revision": self._revisions[commit],
             "branch": hook.branch,
-            "repository": str(self._repository),
+            "repository": URL,
             "category": "odd" if commit % 2 else "even",
         }
         for name in hook.masters:
@@ -200,15 +242,13 @@ class Replay(contextlib.AbstractContextManager):
 
     def _poll(self):
         world = self.world
-        if self._cluster and not world.has_cluster:
-            return
         polling = [one for one in sorted(world.running) if world.setups[one].poller is not None]
+        if self._cluster and not world.has_cluster:
+            polling = [one for one in polling if not world.setups[one].shares]
 
         def is_polled():
             stands = {one: self._ask(one, POLL) for one in polling}
-            # A release may keep a poller active that leaves its refs to another master.
-            idle = {one for one in self._released if not stands.get(one)}
-            active = [one for one in polling if stands[one] is not None and one not in idle]
+            active = [one for one in polling if stands[one] is not None]
             return self._are_right(active, polling) and all(
                 stands[one] == sorted(map(self._revisions.get, world.polled_by(one).values()))
                 for one in active
@@ -218,30 +258,34 @@ class Replay(contextlib.AbstractContextManager):
 
     def _are_right(self, active, polling):
         """Whether the masters have agreed who polls."""
-        world = self.world
+
+        def group(master):
+            if master not in self._released:
+                return self.world.configuration(master)
+            # The previous release shares what it takes for equal, and it sees no pattern.
+            setup = self.world.setups[master]
+            poller = "pattern" if setup.poller.endswith("pattern") else setup.poller
+            return f"the poller {poller!r}{setup.category or ''}"
+
         if self._cluster is None:
             return active == polling
-        if self._released & world.running:
-            if world.running - self._released:
-                # During an upgrade, a poller may wait behind one with other settings.
-                return bool(active)
-            watched = {ref for one in active for ref in world.polled_by(one)}
-            return all(watched.issuperset(world.polled_by(one)) for one in polling)
-        wanted = set(map(world.configuration, polling))
-        return sorted(map(world.configuration, active)) == sorted(wanted)
+        return sorted(map(group, active)) == sorted(set(map(group, polling)))
 
     def _is_idle(self, name):
         def has_built():
             wanted = "category = 'odd'" if self.world.setups[name].is_picky else "1"
-            [(changes, scheduled, unfinished)] = self._masters[name].sql(
+            [(changes, scheduled, unfinished, begun)] = self._masters[name].sql(
                 f"SELECT (SELECT count(*) FROM changes WHERE {wanted}),"
                 " (SELECT count(*) FROM buildsets WHERE external_idstring IS NULL),"
-                " (SELECT count(*) FROM buildrequests WHERE NOT complete)"
+                " (SELECT count(*) FROM buildrequests WHERE NOT complete),"
+                " (SELECT count(*) FROM steps WHERE complete_at IS NULL AND number = 1)"
             )
             is_waiting = name in self.world.without_worker
+            if (self._masters[name].path / HANGS).exists():
+                is_waiting = begun > 0
             return scheduled >= 2 * changes and (is_waiting or not unfinished)
 
-        if self._cluster and self.world.has_cluster:
+        if self._cluster and self.world.has_cluster and self.world.setups[name].has_plugin:
             # Keeping the order may add a request.
             return has_built() and self._ask(name, ORDER) and has_built()
         return has_built()
@@ -251,7 +295,7 @@ class Replay(contextlib.AbstractContextManager):
             return Cause.HOOK
         if not isinstance(event, (events.Start, events.Reconfigure)) or event.master != name:
             return Cause.POLL
-        if self.world.has_running_copy(name):
+        if self.world.has_running_copy(name) and not self.world.begins_to_share:
             return Cause.COPY
         return Cause.RETURN if isinstance(event, events.Start) else Cause.POLL
 
@@ -274,6 +318,7 @@ class Replay(contextlib.AbstractContextManager):
                     cause=first_cause,
                     is_built=results == SUCCESS,
                     is_repeat=bool(is_repeat),
+                    is_shared=configuration.startswith("the poller"),
                 )
 
     def _ask(self, name, body):

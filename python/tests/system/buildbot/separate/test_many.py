@@ -11,7 +11,7 @@ from tests.support.scale import bound, report, scale
 # guarantee: fair-claim-queue, polling-fails-over
 def test_all_sources_move(cluster, site):
     sources = scale(200, 20)
-    config = holdfast(cluster, "many") + (
+    config = holdfast(cluster, "many", [f"s{n}" for n in range(sources)]) + (
         f"c['change_source'] = [StampedPoller(name=f's{{n}}', pollInterval=3600)"
         f" for n in range({sources})]\n"
     )

@@ -165,7 +165,7 @@ def test_change_that_cannot_be_added(both, repository):
 @pytest.fixture(scope="module")
 def containers(cluster, site):
     """Two masters with different names on one database, which run one after the other."""
-    config = holdfast(cluster, "containers") + BUILDER
+    config = holdfast(cluster, "containers", []) + BUILDER
     config += "from tests.support.buildbot.heart import beat; beat(1)\n"
     found = [site.master(f"container-{name}", config) for name in "ab"]
     (found[1].path / "state.sqlite").unlink()

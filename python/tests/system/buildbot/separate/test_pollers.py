@@ -15,9 +15,12 @@ from tests.support.cluster import wait_until
 from tests.support.scale import HANG, lasting, scale
 from tests.system.buildbot.forge import P4, SVN, Forge, Program
 
+from .steering import LAYOUT
+
 LEASE = lasting(scale(6.0, 3.0))
 """In seconds; these masters run several programs at a time."""
 HG = str(Path(sys.executable).with_name("hg"))
+
 SOURCES = """
 import os
 os.environ['PATH'] = {tools!r} + os.pathsep + os.environ['PATH']
@@ -43,6 +46,7 @@ c['change_source'] = [
         http_poll_interval=1),
 ]
 """
+SHARED = ["GitHubPullrequestPoller:o/r", "o/r", "hg", "svn", "p4", "gerrit"]
 WAIT = """
 from twisted.internet import task
 pollers = [source.doPoll for source in master.change_svc if hasattr(source, 'doPoll')]
@@ -127,7 +131,9 @@ def both(cluster, site, places):
     # Its clone has more than the polled branch, so its revision numbers differ from the other
     # clone's.
     places.hg.hg("clone", "-q", "-U", str(places.hg.path), str(first.path / "hg"))
-    second = site.master("pollers-b", holdfast(cluster, "pollers", lease=LEASE) + places.config)
+    second = site.master(
+        "pollers-b", holdfast(cluster, "pollers", SHARED, lease=LEASE) + places.config
+    )
     pair = Pair(first, second)
     yield pair
     pair.stop()
@@ -160,9 +166,9 @@ def test_what_was_seen_is_not_announced_again(both, cluster, places):
     seen += ["github-1", "bitbucket-1", "gerrit-1", "101", "201"]
     wait_added(both, seen)
 
-    reconfigure(first, holdfast(cluster, "pollers", lease=LEASE) + places.config)
+    reconfigure(first, holdfast(cluster, "pollers", SHARED, lease=LEASE) + places.config)
     wait_until(
-        lambda: first.ask("return [s.name for s in master.change_svc if not s.active]") == [],
+        lambda: first.ask(f"{LAYOUT}return len(layout._ownership.claims())") == len(SHARED),
         "some are not owned",
     )
     first.ask(WAIT)

@@ -49,7 +49,7 @@ def config(cluster, repository):
     git.chmod(0o755)
     rest = git_source(repository, pollInterval=3600, branches=True, gitbin=str(git))
     rest += CONFIG.format(endpoints=cluster.text) + BUILDER
-    return lambda **settings: holdfast(cluster, NAMESPACE, **settings) + rest
+    return lambda **settings: holdfast(cluster, NAMESPACE, ["git", "inbox"], **settings) + rest
 
 
 @pytest.fixture(scope="module")

@@ -18,6 +18,8 @@ from tests.support.buildbot.masters import holdfast as plugin
 from tests.support.cluster import wait_until
 from tests.support.scale import bound
 
+from .steering import wait_queued
+
 
 @pytest.fixture
 def repository(tmp_path):
@@ -74,9 +76,11 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
             wait_until(lambda master=master: master.changes() == seen, "stock does not poll")
 
         # Commits that no master has seen yet are not mistaken for old ones after the change.
-        seen_by_owner = seen + repository.commit(2)
-        reconfigure(both.masters[0], config)
-        reconfigure(both.masters[1], config)
+        seen += repository.commit(2)
+        seen_by_owner = list(seen)
+        for master in both.masters:
+            reconfigure(master, config)
+            wait_queued(master)
         at = now()
         owner, other = both.masters
         both.wait_poll(at, master=owner)
@@ -90,6 +94,7 @@ def test_comes_changes_and_goes_by_sighup(cluster, site, repository):
         reconfigure(other, plugin(cluster, "hot, elsewhere") + without)
         both.wait_poll(now(), master=other)
         reconfigure(other, config)
+        wait_queued(other)
         at = now()
         both.wait_poll(at + 1, master=owner)
         assert other.polls_since(at) == []
@@ -119,7 +124,7 @@ def deaf():
 @pytest.mark.parametrize("command", ["checkconfig", "upgrade-master"])
 def test_connects_to_nothing(site, repository, deaf, command):
     port = deaf.getsockname()[1]
-    line = f"c['services'].append(util.Holdfast('127.0.0.1:{port}'))\n"
+    line = f"c['services'].append(util.Holdfast('127.0.0.1:{port}', share=['git']))\n"
     master = site.master(f"looked-at-{command}", line + git_source(repository))
     site.run(command, str(master.path))
     with pytest.raises(BlockingIOError):
@@ -153,7 +158,11 @@ def test_mistakes_are_told(arguments, told):
 @pytest.mark.parametrize(("size", "told"), [(1024, ""), (1025, "1,025 bytes; the limit is 1,024")])
 def test_names_of_change_sources_are_checked(size, told):
     sources = [GitPoller("/repository", name="n" * size)]
-    config = {"services": [Holdfast("127.0.0.1:1")], "change_source": sources, "multiMaster": True}
+    config = {
+        "services": [Holdfast("127.0.0.1:1", share=[])],
+        "change_source": sources,
+        "multiMaster": True,
+    }
     config["buildbotNetUsageData"] = None
     with capture_config_errors() as errors:
         MasterConfig.loadFromDict(config, "master.cfg")

@@ -16,7 +16,7 @@ LEASE = lasting(1.0)
 # The first master is unaffected, and the second takes its place when it is gone.
 # guarantee: one-lease-per-master
 def test_second_master_of_a_name_is_refused(cluster, site):
-    config = holdfast(cluster, "rivals", lease=LEASE, master_name="the-one")
+    config = holdfast(cluster, "rivals", ["idle"], lease=LEASE, master_name="the-one")
     config += IDLE_SOURCE
     both = Pair(site.master("rivals-a", config), site.master("rivals-b", config))
     first, second = both.masters

@@ -31,7 +31,7 @@ def test_master_polls_whenever_its_file_is_right(secured, site, tmp_path):
     rest = (
         IMPATIENT + git_source(Repository(tmp_path / "git")) + COUNTERS.format(endpoints=endpoint)
     )
-    plugin = f"c['services'].append(util.Holdfast({{}}, lease={LEASE}))\n"
+    plugin = f"c['services'].append(util.Holdfast({{}}, share=['git'], lease={LEASE}))\n"
     master = site.master("secured", rest + plugin.format(repr(endpoint)))
     own = master.path / "ci.credential"
 

@@ -51,7 +51,7 @@ def counts(cluster):
 
 def test_counters_count_every_start(cluster, site, monkeypatch):
     without = COUNTERS.format(endpoints=cluster.text)
-    config = holdfast(cluster, "counters") + without
+    config = holdfast(cluster, "counters", []) + without
     master = site.master("counters", without)
     try:
         master.start().wait_running()

@@ -33,25 +33,3 @@ def test_each_server_hears_of_all_builds(new_farm):
                 build_on(farm, host)
             farm.check()
         assert sorted(first.finished) == sorted(second.finished) == [1, 2]
-
-
-@pytest.mark.full
-@pytest.mark.timeout(10 * HANG)
-def test_upgrade_loses_and_doubles_no_report(new_farm):
-    with StatusServer() as server, new_farm(a={}, b={"pushes_to": server.url}) as farm:
-        a, b = farm.hosts
-        for host in farm.hosts:
-            host.start_released("0.11.0")
-        b.stop()
-        build_on(farm, a)
-        assert (server.finished, bool(farm.waiting_reports())) == ([], True)
-        b.start().wait_running()
-        build_on(farm, a)
-        a.reconfigure(pushes_to=server.url)
-        for host in farm.hosts:
-            build_on(farm, host)
-        a.stop()
-        farm.start(a)
-        build_on(farm, a)
-        farm.check()
-        assert sorted(server.finished) == [1, 2, 3, 4, 5]
