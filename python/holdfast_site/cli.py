@@ -65,7 +65,7 @@ def _run(arguments: argparse.Namespace, path: Path) -> int:
     elif command == "finish":
         restart.finish(path)
     elif command == "upkeep":
-        _upkeep(directory.load(path))
+        proxy.free_stranded_workers(directory.load(path).settings)
     elif command == "files":
         _print_files(directory.load(path))
     elif command == "prometheus":
@@ -90,13 +90,6 @@ def _set_up(arguments: argparse.Namespace, path: Path) -> None:
     else:
         flags = up.Options(arguments.replace, arguments.cut_builds, arguments.dry_run)
         up.up(directory.load(path), flags)
-
-
-def _upkeep(site: directory.Site) -> None:
-    if site.has_master:
-        proxy.free_stranded_workers(site.settings)
-    if not site.settings.database:
-        tls.require_once_all_offer(site)
 
 
 def _print_files(site: directory.Site) -> None:
@@ -153,8 +146,5 @@ def parser() -> argparse.ArgumentParser:
     command("prometheus", "print the jobs for Prometheus")
     command("report", "print what this machine tells the check of the others")
     command("finish", "go on with a deploy that up has left pending; systemd runs this")
-    about = (
-        "free the workers of an old proxy process, and finish the move to TLS; systemd runs this"
-    )
-    command("upkeep", about)
+    command("upkeep", "free the workers of an old proxy process; systemd runs this")
     return whole

@@ -73,7 +73,7 @@ class Deploy:
 
 
 def load() -> Deploy:
-    """It is empty on a new machine, and on one that 0.5.0 has set up."""
+    """It is empty on a new machine."""
     fields = json.loads(host.read(_RECORD) or "{}")
     return Deploy(**{name: fields[name] for name in fields.keys() & Deploy.__dataclass_fields__})
 

@@ -54,14 +54,13 @@ def own_report(site: Site) -> Report:
     units = [one.unit for one in own]
     disks = [one for one in (node.DATA, database.DATA) if one.exists()]
     last, has_new_program = deploy.load(), up.has_new_program()
-    if has_new_program:
-        # A new package alone fails no check, or machines could not be upgraded in turn.
-        units = [one for one in units if one not in (services.FINISH, services.UPKEEP)]
     compared = [one for one in own if not (one.unit == master.UNIT and last.waits)]
+    # A new package alone fails no check, or machines could not be upgraded in turn.
     is_behind = not has_new_program and any(one.is_behind for one in compared)
+    unwanted = [] if has_new_program else services.unwanted(site)
     return Report(
         settings=host.digest_of(repr(settings)),
-        is_unfinished=up.UNFINISHED.exists() or is_behind or bool(services.unwanted(site)),
+        is_unfinished=up.UNFINISHED.exists() or is_behind or bool(unwanted),
         units_down=[one for one in units if not (host.is_active(one) and host.is_enabled(one))],
         has_address=bool(settings.address and str(settings.address.ip) in host.interfaces()),
         reached_masters=proxy.reached_masters("requests"),
@@ -76,7 +75,6 @@ def own_report(site: Site) -> Report:
         runs_old_files=last.is_newer_than(host.run_of(master.UNIT)),
         deploy_waits=last.waits,
         deploy_help=last.help,
-        offers_tls=tls.is_offered(),
         requires_tls=tls.is_required(),
     )
 

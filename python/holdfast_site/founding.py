@@ -141,7 +141,7 @@ def _finish(site: Site, credential: str, history: Path | None, copy_options: lis
 
 
 def _start_patroni(site: Site) -> None:
-    tls.make_files(site)
+    tls.make_files()
     service = services.patroni(site)
     service.write()
     # A restored cluster has the keys of the lost database, for which Patroni would wait for ever.

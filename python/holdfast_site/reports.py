@@ -43,9 +43,8 @@ class Report:
     deploy_waits: str = ""
     """Why that deploy has not ended."""
     deploy_help: str = ""
-    offers_tls: bool = False
-    """For the database, as :mod:`.tls` says."""
     requires_tls: bool = False
+    """For the database. Only 0.13.0 reads it, and then requires TLS too."""
 
 
 def of(address: str) -> Report | None:

@@ -131,9 +131,8 @@ def of(site: Site) -> list[Service]:
         if site.settings.address:
             services.append(keepalived(site))
         services += [_own("finish.path", "finish.service", site), buildbot(site)]
-        services += [_own(f"{name}.timer", f"{name}.service", site) for name in ("check", "backup")]
-    if site.has_master or not site.settings.database:
-        services.append(_own("upkeep.timer", "upkeep.service", site))
+        timers = ("check", "backup", "upkeep")
+        services += [_own(f"{name}.timer", f"{name}.service", site) for name in timers]
     return [*services, _own("report.socket", "report@.service", site)]
 
 

@@ -164,9 +164,10 @@ def _operation(site: Site, options: Options) -> Iterator[Step]:
     if not node.has_data():
         yield _joining(site, options)
     if not site.settings.database:
+        tls.refuse_plain_site()
         database.require_source(site)
         if not tls.has_files():
-            yield Step("Make the database's certificate", partial(tls.make_files, site))
+            yield Step("Make the database's certificate", tls.make_files)
     if site.has_master and site.settings.certificate:
         text = site.certificate()
         if not proxy.has_certificate(text):
@@ -187,8 +188,6 @@ def _services(site: Site) -> Iterator[Step]:
         elif not service.is_current:
             yield _applying(service, site)
     if not site.settings.database:
-        if not tls.is_offered():
-            yield Step("End the database's connections without TLS", tls.end_plain_sessions)
         settings = patroni.configuration(site)
         if settings is None or patroni.limits_lag(settings):
             lift = partial(patroni.lift_lag_limit, site)

@@ -78,8 +78,6 @@ def notes(facts: Facts) -> Iterator[str]:
     reports = {name: one for name, one in facts.reports.items() if one}
     if new := [name for name, one in reports.items() if one.has_new_program]:
         yield f"The new release is not yet applied on {', '.join(new)}: {_UP}."
-    if lax := [name for name, one in reports.items() if one.offers_tls and not one.requires_tls]:
-        yield f"The database's clients on {', '.join(lax)} require TLS once all machines have it."
     marks = {name: set(one.deployed) for name, one in reports.items() if one.deployed}
     for first, second in itertools.combinations(marks, 2):
         if not marks[first] & marks[second]:

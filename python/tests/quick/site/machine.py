@@ -29,7 +29,6 @@ from holdfast_site import (
     render,
     reports,
     restart,
-    tls,
     up,
 )
 
@@ -86,7 +85,7 @@ class Machine:
         self.has_cluster = self.has_primary = self.has_replica = True
         self.stored = {"synchronous_mode": True, "synchronous_mode_strict": True}
         """Patroni's settings in the cluster."""
-        self.schema, self.ssl = "t", "on"
+        self.schema = "t"
         self.failing = lambda _command: False
         self.checkconfig = lambda: ""
         self.acts, self.acts_max = [], None
@@ -182,7 +181,7 @@ class Machine:
         monkeypatch.setattr(programs, "find_spec", str)
         monkeypatch.setattr(programs, "sys", SimpleNamespace(executable="venv"))
         self.clock = Clock(lambda: self.tick())
-        for module in (restart, patroni, database, tls):
+        for module in (restart, patroni, database):
             monkeypatch.setattr(module, "time", self.clock)
 
     def _act(self, what):
@@ -300,9 +299,9 @@ class Machine:
     def _openssl(self, *_):
         return "key and certificate"
 
-    def _psql(self, *arguments):
+    def _psql(self, *_):
         """Also says that a database of the site's own has Buildbot's tables."""
-        return self.ssl if "SHOW ssl" in arguments else self.schema
+        return self.schema
 
     def _pg_dump(self, *arguments):
         Path(arguments[2]).write_text("PGDMP")

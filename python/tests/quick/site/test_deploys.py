@@ -11,7 +11,7 @@ import re
 
 import pytest
 
-from holdfast_site import deploy, host, master, programs, proxy, restart, services
+from holdfast_site import deploy, host, master, programs, proxy, restart
 from holdfast_site.errors import Failure
 
 from .machine import OTHERS, WHEEL, Master
@@ -318,19 +318,12 @@ def test_files_that_a_killed_up_has_not_checked_start_no_master_and_can_be_taken
     assert machine.files(machine.live) == before
 
 
-def test_master_that_0_5_0_has_only_reconfigured_restarts_once(machine):
-    process = machine.master
-    for name in ("deploy.json", "program", f"{services.FINISH}.loaded"):
-        (host.STATE / name).unlink()
-    machine.put(host.STATE, {"patroni.loaded": "of 0.5.0"})
-    machine.stop(services.FINISH)
+def test_new_package_alone_fails_no_check(machine):
+    machine.put(host.STATE, {"program": "previous", "patroni.loaded": "previous"})
     report = machine.report()
     assert report.has_new_program
     assert not report.is_unfinished
-    assert not report.units_down
-    assert not report.deploy_waits
     machine.up()
-    assert machine.master is not process
     assert not machine.report().has_new_program
 
 

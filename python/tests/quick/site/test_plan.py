@@ -39,7 +39,6 @@ Start holdfast-site-check.timer
 Start holdfast-site-backup.timer
 Start holdfast-site-upkeep.timer
 Start holdfast-site-report.socket
-End the database's connections without TLS
 Give Patroni's settings in the cluster a maximum_lag_on_failover
 Start the first backup
 """
@@ -130,4 +129,5 @@ def test_master_that_the_settings_remove_stops_before_its_proxy(
         "Stop and disable haproxy (cuts running builds)",
         "Stop and disable holdfast-site-check.timer",
         "Stop and disable holdfast-site-backup.timer",
+        "Stop and disable holdfast-site-upkeep.timer",
     ]
