@@ -81,7 +81,8 @@ def environments(site: Site) -> list[Environment]:
     """The environments that this machine needs."""
     needed = []
     if not site.settings.database:
-        patroni = "patroni[psycopg2-binary]==4.*\n"
+        # An installed Patroni 4 stays, because its process runs on and imports modules late.
+        patroni = "patroni[psycopg2-binary]>=4,<6\n"
         needed.append(Environment("patroni", _wheel(site), patroni))
     if site.has_master:
         needed.append(buildbot(site))

@@ -1,4 +1,4 @@
-"""Holdfast as the store of Patroni 4, in place of etcd.
+"""Holdfast as the store of Patroni, in place of etcd.
 
 ``python -m holdfast.patroni install`` lets ``patroni`` and ``patronictl`` find the store. The
 section ``holdfast`` of Patroni's configuration selects it.
@@ -10,16 +10,16 @@ import sys
 
 
 def require_patroni() -> None:
-    """Ends the program unless Patroni 4 is installed. Other versions call a store differently."""
+    """Ends the program unless Patroni 4 or 5 is installed. Others call a store differently."""
     try:
         from patroni.version import __version__
     except ImportError:
         found = "no Patroni"
     else:
-        if __version__.partition(".")[0] == "4":
+        if __version__.partition(".")[0] in ("4", "5"):
             return
         found = f"Patroni {__version__}"
     raise SystemExit(
-        f"error: Holdfast needs Patroni 4, but {sys.executable} has {found}\n"
-        "   help: install 'patroni[psycopg2-binary]==4.*' and Holdfast in one virtual environment"
+        f"error: Holdfast needs Patroni 4 or 5, but {sys.executable} has {found}\n"
+        "   help: install 'patroni[psycopg2-binary]==5.*' and Holdfast in one virtual environment"
     )

@@ -11,7 +11,7 @@ from holdfast._engine.credential import Credential, hide_tokens, path_of
 from holdfast._engine.endpoint import split
 
 _KEYS = ("credential", "endpoints", "hosts", "store_namespace")
-_COPIED = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
+_COPIED = ("namespace", "name", "scope", "site", "loop_wait", "patronictl", "ttl", "retry_timeout")
 """Patroni copies these keys from the top level into the section."""
 
 

@@ -24,7 +24,9 @@ _PACKAGES = (
     "systemd,systemd-sysv,dbus,iproute2,openssh-server,prometheus-node-exporter,"
     "curl,haproxy,keepalived,postgresql,procps,python3-venv,rsync,sqlite3"
 )
-_PROGRAMS = ["patroni[psycopg2-binary]==4.*", "buildbot[bundle]==4.3.*"]
+_PROGRAMS = ["patroni[psycopg2-binary]==5.*", "buildbot[bundle]==4.3.*"]
+_PREVIOUS_PATRONI = "patroni==4.1.6"
+"""The previous release installs it, and an upgraded site keeps it."""
 _PREPARE = f"""
 printf '[global]\\nno-index = true\\nfind-links = /root/wheels\\n' >/etc/pip.conf
 ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
@@ -57,7 +59,7 @@ def prepared(suite, version=None):
         _keep(debian, _PACKAGES, lambda: _run(*bootstrap))
         _run("rm", "-rf", release)
         _package(ROOT, binary(), release)
-        recipe = _PACKAGES + _PREPARE + _REQUIREMENTS.read_text()
+        recipe = _PACKAGES + _PREVIOUS_PATRONI + _PREPARE + _REQUIREMENTS.read_text()
         _keep(system, recipe, lambda: _install(debian, system, release, _PYTHON[suite]))
         _replace(system / "root/release", release)
         _replace(system / "root/deploy", ROOT / "docs/deploy")
@@ -100,6 +102,7 @@ def _install(debian, system, release, python):
     options = [f"--python-version={python}", "--only-binary=:all:", "--find-links", wheels]
     wanted = [*_PROGRAMS, *release.glob("*.whl")]
     _run_base("pip", "download", pinned, *options, "--dest", wheels, *wanted)
+    _run_base("pip", "download", "--no-deps", "--dest", wheels, _PREVIOUS_PATRONI)
     options = ["--quiet", "--register=no", "--private-network", "--pipe"]
     if not os.path.isdir("/run/systemd/system"):
         options.append("--keep-unit")

@@ -310,4 +310,4 @@ def test_patronictl_finds_the_installed_store(member, cluster, namespace, tmp_pa
     assert "unknown setting holdfast.typo" in shown
     (copy / "version.py").write_text("__version__ = '3.0.2'")
     for command in (install, show):
-        assert "Holdfast needs Patroni 4, but" in run(command, 1)
+        assert "Holdfast needs Patroni 4 or 5, but" in run(command, 1)
