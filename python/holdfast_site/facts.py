@@ -12,6 +12,7 @@ from . import (
     database,
     deploy,
     host,
+    inner_tls,
     master,
     node,
     patroni,
@@ -76,6 +77,8 @@ def own_report(site: Site) -> Report:
         deploy_waits=last.waits,
         deploy_help=last.help,
         requires_tls=tls.is_required(),
+        inner_certificate=inner_tls.digest(site),
+        has_plain_proxy=proxy.is_plain(site),
     )
 
 

@@ -15,6 +15,7 @@ from . import (
     deploy,
     directory,
     host,
+    inner_tls,
     master,
     node,
     patroni,
@@ -115,6 +116,7 @@ def _begin(site: Site, history: Path | None) -> None:
     up.perform(list(up.preparation(site)))
     (site.secrets / "ci.credential").unlink(missing_ok=True)
     host.write(up.FOUNDING, "")
+    inner_tls.remove_files(site)
     for unit, data in (("patroni", database.DATA), ("holdfast", node.DATA)):
         host.stop(unit)
         host.empty(data)
@@ -125,6 +127,7 @@ def _finish(site: Site, credential: str, history: Path | None, copy_options: lis
     for name in services.secrets(site):
         text = credential if name == "ci.credential" else site.secret(name)
         services.install_secret(name, text, site)
+    inner_tls.make_files(site)
     host.say("Check the master's configuration")
     deploy.install_files(site)
     if not site.settings.database:

@@ -108,6 +108,11 @@ def require_lines(site: Site) -> None:
         )
 
 
+def has_pasted_lines(site: Site) -> bool:
+    """Whether the source has its own copy of Holdfast's lines, which opens no ports with TLS."""
+    return (site.path / "master").exists() and str(LINES).encode() not in _config(site).read_bytes()
+
+
 def _config(site: Site) -> Path:
     tac = host.read(_source_file(site, "buildbot.tac")) or ""
     named = re.search(r"""(?m)^configfile = [ru]?['"](.*)['"]""", tac)

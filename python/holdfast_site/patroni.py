@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import ssl
 import time
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -62,13 +64,21 @@ def lift_lag_limit(site: Site) -> None:
 
 def ask(address: str, path: str) -> dict[str, Any] | None:
     """A successful answer of Patroni's API."""
-    wire = http.client.HTTPConnection(address, PATRONI_PORT, timeout=5)
-    with (
-        contextlib.suppress(OSError, http.client.HTTPException, ValueError),
-        contextlib.closing(wire),
-    ):
+    # No secret is sent, and a new machine asks before it has the certificate.
+    anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
+    with contextlib.suppress(OSError, http.client.HTTPException, ValueError):
+        try:
+            return _get(HTTPSConnection(address, PATRONI_PORT, timeout=5, context=anybody), path)
+        except (ssl.SSLError, ConnectionResetError):
+            # A machine that 0.13.0 has set up has no TLS before its next up.
+            return _get(HTTPConnection(address, PATRONI_PORT, timeout=5), path)
+    return None
+
+
+def _get(wire: HTTPConnection, path: str) -> dict[str, Any] | None:
+    with contextlib.closing(wire):
         wire.request("GET", path)
         answer = wire.getresponse()
-        if answer.status == http.HTTPStatus.OK:
-            return dict(json.loads(answer.read() or "{}"))
-    return None
+        is_good = answer.status == http.HTTPStatus.OK
+        return dict(json.loads(answer.read() or "{}")) if is_good else None

@@ -9,9 +9,10 @@ import socket
 import ssl
 from pathlib import Path
 
-from . import host, render
+from . import host, inner_tls, master, render
+from .directory import Site
 from .errors import Failure
-from .settings import PROXY_PORT, Settings
+from .settings import PROXY_PORT, TLS_PORTS, Settings
 
 FILE = Path("/etc/haproxy/haproxy.cfg")
 _CERTIFICATE_STAMP = host.STATE / "certificate.loaded"
@@ -23,6 +24,16 @@ def check(text: str) -> None:
     host.write(draft, text)
     host.run("haproxy", "-c", "-f", draft)
     draft.unlink()
+
+
+def is_plain(site: Site) -> bool:
+    """Whether this proxy's file keeps to the masters' plain ports, although the site has HTTPS."""
+    if not (site.has_master and site.settings.certificate):
+        return False
+    present = host.read(FILE) or ""
+    if present.startswith(render.HEAD):
+        return str(inner_tls.FOR_PROXY) not in present
+    return master.has_pasted_lines(site)
 
 
 def has_certificate(text: str) -> bool:
@@ -63,7 +74,7 @@ def stranded_workers(settings: Settings) -> bool:
 
     It may have had other ports, or further ones, so all but the web's connections count.
     """
-    web = (settings.web_port, settings.inner_ports["www"], PROXY_PORT)
+    web = (settings.web_port, settings.inner_ports["www"], TLS_PORTS["www"], PROXY_PORT)
     return _has_old_holder(" and ".join(f"sport != :{port} and dport != :{port}" for port in web))
 
 
@@ -74,7 +85,8 @@ def free_stranded_workers(settings: Settings) -> None:
     """
     replaced = _masters("workers", "DOWN")
     for name, address in settings.machines.items():
-        condition = f"dst {address}:{settings.inner_ports['pb']}"
+        ports = (settings.inner_ports["pb"], TLS_PORTS["pb"])
+        condition = " or ".join(f"dst {address}:{port}" for port in ports)
         if name in replaced and _has_old_holder(condition):
             host.say(f"Cut the workers of an old proxy process off the master on {name}")
             host.run("ss", "-Kt", "state", "established", condition)

@@ -11,9 +11,9 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from . import tls
+from . import inner_tls, tls
 from .directory import SHIPPED, Site
-from .settings import NODE_PORT, PROXY_PORT, Settings
+from .settings import NODE_PORT, PROXY_PORT, TLS_PORTS, Settings
 
 HEAD = "# Written by holdfast-site up, which undoes changes to this file.\n"
 CERTIFICATE = Path("/etc/haproxy/site.pem")
@@ -52,8 +52,13 @@ def node(site: Site, join: list[str]) -> str:
     return f'seed = "/etc/holdfast/seed"\njoin = [{names}]\nadvertise_client = "{own}"\n'
 
 
-def proxy(settings: Settings, extra: str, watchdog_s: float | None = None) -> str:
-    """``haproxy.cfg``, with each line of the master ``a`` once for each master."""
+def proxy(
+    settings: Settings, extra: str, watchdog_s: float | None = None, *, is_plain: bool = False
+) -> str:
+    """``haproxy.cfg``, with each line of the master ``a`` once for each master.
+
+    What arrives with TLS is passed on with TLS, unless the proxy ``is_plain``.
+    """
     ssl = f" ssl crt {CERTIFICATE}"
     workers = f"bind :{settings.workers_port}{ssl if settings.workers_tls else ''}"
     web = f"bind :{settings.web_port}{f'{ssl} alpn http/1.1' if settings.certificate else ''}"
@@ -63,8 +68,15 @@ def proxy(settings: Settings, extra: str, watchdog_s: float | None = None) -> st
     if watchdog_s is not None:
         values[" tcp-ut 1805s"] = _silence(watchdog_s)
     text = _shipped("haproxy.cfg", values)
-    lines = []
+    # The greeting that the section sole asks for is no secret, and it has the least time.
+    encrypted = ["requests", "writes", "streams"] if settings.certificate else []
+    encrypted += ["workers", "open"] if settings.workers_tls else []
+    lines, has_tls = [], False
     for line in text.splitlines(keepends=True):
+        if section := re.match(r"(?:listen|frontend|backend) (\w+)", line):
+            has_tls = section[1] in encrypted and not is_plain
+        if has_tls:
+            line = _with_tls(line)
         if re.match(r"[^#]*\ba\b", line):
             lines += [_for_master(line, settings, name) for name in settings.masters]
         elif not re.match(r"[^#]*\bb\b", line):
@@ -78,11 +90,21 @@ def _silence(watchdog_s: float) -> str:
     return f" tcp-ut {max(math.ceil(watchdog_s), 60) + 5}s" if has_limit else ""
 
 
+def _with_tls(line: str) -> str:
+    if not line.startswith("    server "):
+        return line.replace("-check connect linger", "-check connect ssl linger")
+    file = inner_tls.FOR_PROXY
+    for shipped, protocol in ((":9989", "pb"), (":8010", "www")):
+        secured = f":{TLS_PORTS[protocol]} ssl verify required ca-file {file} crt {file}"
+        line = line.replace(shipped, secured)
+    return line
+
+
 def _for_master(line: str, settings: Settings, name: str) -> str:
     address, ports = settings.machines[name], settings.inner_ports
     line = line.replace("master-a.example.org:9989", f"{address}:{ports['pb']}")
     line = line.replace("master-a.example.org:8010", f"{address}:{ports['www']}")
-    return re.sub(r"\ba\b", name, line)
+    return re.sub(r"\ba\b", name, line.replace("master-a.example.org", address))
 
 
 def keepalived(site: Site) -> str:
@@ -122,7 +144,8 @@ def master_lines(site: Site) -> str:
         limits: limits if "?" in url else limits.replace("&", "?"),
         "or 9989}": f"or {settings.workers_port}}}",
         "inner_ports={}, has_firewall=False": f"inner_ports={settings.named_inner_ports}, "
-        f"has_firewall={settings.has_firewall}, place='site.conf'",
+        f"has_firewall={settings.has_firewall}, place='site.conf',\n"
+        f"              tls=dict(certificate='{inner_tls.FOR_MASTER}', ports={TLS_PORTS})",
     }
     if not settings.database:
         # libpq looks for its service file there.

@@ -45,6 +45,9 @@ class Report:
     deploy_help: str = ""
     requires_tls: bool = False
     """For the database. Only 0.13.0 reads it, and then requires TLS too."""
+    inner_certificate: str = ""
+    """A digest. It and the next field are explained in :mod:`.inner_tls`."""
+    has_plain_proxy: bool = False
 
 
 def of(address: str) -> Report | None:

@@ -149,10 +149,11 @@ def patroni(site: Site) -> Service:
     return Service("patroni", "reload", (file, _unit("patroni.service", site)))
 
 
-def haproxy(site: Site) -> Service:
+def haproxy(site: Site, *, turns_to_tls: bool = False) -> Service:
     """The proxy. A reload cuts no worker."""
     extra = host.read(site.path / "haproxy.extra.cfg") or ""
-    text = render.proxy(site.settings, extra, master.watchdog_s())
+    is_plain = proxy.is_plain(site) and not turns_to_tls
+    text = render.proxy(site.settings, extra, master.watchdog_s(), is_plain=is_plain)
     return Service("haproxy", "reload", (File(proxy.FILE, text),), proxy.check)
 
 

@@ -15,6 +15,8 @@ from .errors import Mistake
 
 NODE_PORT, REPORT_PORT, PATRONI_PORT, PROXY_PORT = 7480, 8007, 8008, 8009
 INNER_PORTS = {"pb": 9990, "www": 8011}
+TLS_PORTS = {"pb": 7482, "www": 7483}
+"""Where each master also listens for the proxies, with TLS."""
 _PROTOCOLS = [*INNER_PORTS, "msgpack_experimental_v7"]
 _FIXED_PORTS = [5432, NODE_PORT, 7481, REPORT_PORT, PATRONI_PORT, PROXY_PORT, 9988]
 _DEFAULTS = {
@@ -171,8 +173,8 @@ def _check_together(settings: Settings) -> None:
     if settings.address:
         addresses.append(str(settings.address.ip))
     _refuse_twice("address", addresses)
-    outer = [settings.workers_port, settings.web_port]
-    _refuse_twice("port", [*_FIXED_PORTS, *outer, *settings.inner_ports.values()])
+    outer, inner = [settings.workers_port, settings.web_port], settings.inner_ports.values()
+    _refuse_twice("port", [*_FIXED_PORTS, *TLS_PORTS.values(), *outer, *inner])
     if (settings.key or settings.workers_tls) and not settings.certificate:
         raise ValueError("key and workers_tls need a certificate")
     if settings.database and not re.fullmatch(_URL, settings.database):

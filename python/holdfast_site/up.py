@@ -15,6 +15,7 @@ from . import (
     deploy,
     directory,
     host,
+    inner_tls,
     installation,
     master,
     node,
@@ -168,6 +169,8 @@ def _operation(site: Site, options: Options) -> Iterator[Step]:
         database.require_source(site)
         if not tls.has_files():
             yield Step("Make the database's certificate", tls.make_files)
+    if not inner_tls.has_files(site):
+        yield Step("Make the machines' certificate", partial(inner_tls.make_files, site))
     if site.has_master and site.settings.certificate:
         text = site.certificate()
         if not proxy.has_certificate(text):
@@ -207,15 +210,25 @@ def _deploying(site: Site, service: Service) -> Iterator[Step]:
 
 
 def _last_steps(site: Site, options: Options) -> Iterator[Step]:
-    will_strand = not services.haproxy(site).is_current and proxy.workers(
-        site.settings.workers_port
-    )
+    workers = proxy.workers(site.settings.workers_port)
+    may_reload = options.cut_builds or not workers
+    turns_to_tls = may_reload and proxy.is_plain(site) and inner_tls.do_all_masters_offer(site)
+    service = services.haproxy(site, turns_to_tls=turns_to_tls)
+    if turns_to_tls:
+        turn = partial(_turn_to_tls, site)
+        yield Step("Reload haproxy, to reach the masters with TLS", turn, service.files)
+    will_strand = workers and not service.is_current
     if options.cut_builds and (will_strand or proxy.stranded_workers(site.settings)):
         restart = partial(host.run, "systemctl", "restart", "haproxy")
         yield Step("Restart haproxy, to end its old processes", restart, cuts_builds=True)
     if not backup.is_begun(site):
         start = partial(host.run, "systemctl", "start", "--no-block", backup.UNIT)
         yield Step("Start the first backup", start)
+
+
+def _turn_to_tls(site: Site) -> None:
+    """Makes the file anew, because a deploy in the same run may have changed the watchdog."""
+    services.haproxy(site, turns_to_tls=True).apply()
 
 
 def _joining(site: Site, options: Options) -> Step:

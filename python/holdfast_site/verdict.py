@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .reports import Report
-from .settings import REPORT_PORT, Settings
+from .settings import REPORT_PORT, TLS_PORTS, Settings
 
 CHECKS = (
     *("machine", "cluster", "database", "address", "proxy", "master"),
@@ -78,6 +78,12 @@ def notes(facts: Facts) -> Iterator[str]:
     reports = {name: one for name, one in facts.reports.items() if one}
     if new := [name for name, one in reports.items() if one.has_new_program]:
         yield f"The new release is not yet applied on {', '.join(new)}: {_UP}."
+    if plain := [name for name, one in reports.items() if one.has_plain_proxy]:
+        yield (
+            f"The proxy on {', '.join(plain)} reaches the masters without TLS. Once they all "
+            f"answer on the ports {TLS_PORTS['pb']} and {TLS_PORTS['www']}, run "
+            "holdfast-site up --cut-builds there at a quiet moment."
+        )
     marks = {name: set(one.deployed) for name, one in reports.items() if one.deployed}
     for first, second in itertools.combinations(marks, 2):
         if not marks[first] & marks[second]:
@@ -117,6 +123,12 @@ def _machines(facts: Facts) -> Iterator[Problem]:
             yield Problem("disk", what, "make room: a full disk on the primary stops the site")
     if len({one.settings for one in facts.reports.values() if one}) > 1:
         yield Problem("machine", "site.conf differs between the machines", f"copy it, and {_UP}")
+    if len({one.inner_certificate for one in facts.reports.values() if one} - {""}) > 1:
+        advice = (
+            "copy secrets/inner.pem from the oldest machine over each inner.pem of the machine "
+            "that differs, and reboot that one"
+        )
+        yield Problem("certificate", "inner.pem differs between the machines", advice)
 
 
 def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:

@@ -1,6 +1,7 @@
 # /etc/patroni/patroni.yml. The passwords are in passwords.yml beside it, and patroni.service sets
 # the machine's name. Make each machine's certificate, for the user postgres alone, with:
 # openssl req -x509 -newkey rsa:3072 -noenc -subj /CN=postgresql -keyout server.pem -out server.pem
+# Make inner.pem in the same way, but only once, and copy it to each machine.
 scope: buildbot
 
 holdfast:
@@ -8,6 +9,14 @@ holdfast:
 
 restapi:
   listen: 0.0.0.0:8008
+  certfile: /etc/patroni/inner.pem
+
+# Members and patronictl send the API's password only to a holder of this certificate's key.
+# Beside certfile, insecure only means that they do not compare the host name.
+ctl:
+  cacert: /etc/patroni/inner.pem
+  certfile: /etc/patroni/inner.pem
+  insecure: true
 
 postgresql:
   listen: 0.0.0.0:5432

@@ -2,6 +2,9 @@
 rule_files: [site-alerts.yml]
 scrape_configs:
   - job_name: site-patroni
+    scheme: https
+    # Prometheus sends no secret, so it needs no copy of the machines' certificate.
+    tls_config: {insecure_skip_verify: true}
     static_configs:
       - targets: ['10.0.0.1:8008', '10.0.0.2:8008', '10.0.0.3:8008']
   - job_name: site-proxy

@@ -39,6 +39,10 @@ Slower services are not interrupted.
 """
 
 
+class Ungated:
+    """Marks a service of Holdfast that runs on every master."""
+
+
 class Services:
     """The gated services of one master. Buildbot must not be reconfiguring them during a call."""
 
@@ -155,7 +159,8 @@ class _Group:
         plugin = plugins_in(config)[0]
         # Without a supervisor, a standby serves pages too.
         has_page = isinstance(service, ForceScheduler) and plugin.supervision is None
-        return not (has_page or isinstance(service, Plugin) or service.name in plugin.everywhere)
+        is_ours = isinstance(service, (Plugin, Ungated))
+        return not (has_page or is_ours or service.name in plugin.everywhere)
 
     def follow(self) -> defer.Deferred[Any]:
         """Starts and stops the services as :attr:`phase` says."""

@@ -22,6 +22,7 @@ from holdfast_site import (
     facts,
     founding,
     host,
+    inner_tls,
     master,
     node,
     patroni,
@@ -82,6 +83,8 @@ class Machine:
         self.roles = {"ci-2": "active", "ci-3": "standby"}
         self.reports = {}
         self.members, self.other_nodes = [], []
+        self.with_tls = []
+        """The addresses of the masters that answer with TLS."""
         self.has_cluster = self.has_primary = self.has_replica = True
         self.stored = {"synchronous_mode": True, "synchronous_mode_strict": True}
         """Patroni's settings in the cluster."""
@@ -175,6 +178,7 @@ class Machine:
         monkeypatch.setattr(host, "attempt", self._attempt)
         monkeypatch.setattr(host, "interfaces", lambda: {"10.0.0.1": "eth0"})
         monkeypatch.setattr(host, "reaches", lambda address, _: address in self.other_nodes)
+        monkeypatch.setattr(inner_tls, "_shakes_hands", lambda address: address in self.with_tls)
         monkeypatch.setattr(patroni, "ask", self._ask_patroni)
         monkeypatch.setattr(reports, "of", lambda address: self.reports.get(f"ci-{address[-1]}"))
         monkeypatch.setattr(programs, "shutil", SimpleNamespace(which=str))

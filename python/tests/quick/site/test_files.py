@@ -61,11 +61,16 @@ def test_proxy_with_tls_two_masters_and_a_section_of_the_site():
     assert "bind :443 ssl crt /etc/haproxy/site.pem alpn http/1.1" in made
     assert "bind :9989 transparent tcp-ut 5m" in made
     assert set(re.findall(r"10\.0\.0\.\S+", " ".join(made))) == {
-        f"10.0.0.{n}:{port}" for n in (2, 3) for port in (9990, 8020)
+        f"10.0.0.{n}:{port}" for n in (2, 3) for port in (9990, 7483)
     }
+    plain = settled(render.proxy(site(**values).settings, "", is_plain=True))
+    assert "server ci-2 10.0.0.2:8020" in plain
     assert made[-1] == "listen try"
     with_tls = render.proxy(site(**values, workers_tls="yes").settings, "")
     assert "bind :9989 ssl crt /etc/haproxy/site.pem transparent tcp-ut 5m" in with_tls
+    # Only the check for the sole master stays plain.
+    servers = [one for one in settled(with_tls) if one.startswith("server ci-2")]
+    assert [one for one in servers if "verify required" not in one] == ["server ci-2 10.0.0.2:9990"]
 
 
 def test_hosts_keeps_other_lines_and_drops_an_old_address():

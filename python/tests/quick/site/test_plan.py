@@ -28,6 +28,7 @@ Install /var/lib/buildbot/.pgpass
 Install /var/lib/buildbot/master/ci.credential
 Join the cluster
 Make the database's certificate
+Make the machines' certificate
 Start holdfast
 Start patroni
 Start haproxy

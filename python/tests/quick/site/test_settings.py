@@ -42,6 +42,7 @@ def test_values_at_their_limits():
         ({"router_id": 256}, "from 1 to 255"),
         ({"web_port": 65536}, "from 1 to 65535"),
         ({"web_port": 8011}, "port 8011 is used twice"),
+        ({"web_port": 7483}, "port 7483 is used twice"),
         ({"pb": 8008}, "port 8008 is used twice"),
         ({"backups_kept": 0}, "backups_kept = 0"),
         ({"backups": "here"}, "absolute"),

@@ -15,7 +15,7 @@ from buildbot.config.errors import ConfigErrors
 from buildbot.plugins import schedulers, util, worker
 from buildbot.worker import docker
 
-from holdfast_site import proxy, render
+from holdfast_site import inner_tls, proxy, render
 from tests.quick.site import example
 from tests.quick.site.machine import Machine
 from tests.support.checkout import ROOT
@@ -85,7 +85,9 @@ def test_container_that_would_call_the_inner_port_is_refused(monkeypatch):
     appended(workers=[container("ci:9989"), container(None)])
 
 
-def test_lines_of_holdfast_site_follow_its_settings():
+def test_lines_of_holdfast_site_follow_its_settings(tmp_path, monkeypatch):
+    monkeypatch.setattr(inner_tls, "FOR_MASTER", tmp_path / "inner.pem")
+
     def loaded(**values):
         c = {"protocols": {"pb": {"port": 9989}}, "www": {"port": "tcp:8010:interface=127.0.0.1"}}
         exec(render.master_lines(example.site(**values)), {"BuildmasterConfig": c, "basedir": "/m"})
@@ -93,6 +95,9 @@ def test_lines_of_holdfast_site_follow_its_settings():
 
     with pytest.raises(ConfigErrors, match=r"inner_ports\['www'\] in site.conf"):
         loaded()
+    with pytest.raises(ConfigErrors, match="cannot load the certificate"):
+        loaded(www=8020)
+    inner_tls.FOR_MASTER.write_text(inner_tls.certificate("seed"))
     c = loaded(www=8020, database="postgresql://ci@db/ci")
     assert ports(c) == [9990, 8020]
     assert c["db"]["db_url"].startswith("postgresql+psycopg2://ci@db/ci?connect_timeout=2&")

@@ -70,16 +70,24 @@ def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm", version
 
 def request(address, port, path, form=None, seconds=HOOK_S):
     """Returns the body of a successful answer, or None."""
-    connection = http.client.HTTPConnection(address, port, timeout=seconds)
-    if port == 443:
-        anybody = ssl._create_unverified_context()
-        connection = http.client.HTTPSConnection(address, timeout=seconds, context=anybody)
-    with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
-        kind = {"Content-Type": "application/x-www-form-urlencoded"}
-        body = form and urllib.parse.urlencode(form)
-        connection.request("POST" if form else "GET", path, body, kind)
-        answer = connection.getresponse()
-        return answer.read() if answer.status < 300 else None
+
+    def ask(connection):
+        with contextlib.closing(connection):
+            kind = {"Content-Type": "application/x-www-form-urlencoded"}
+            body = form and urllib.parse.urlencode(form)
+            connection.request("POST" if form else "GET", path, body, kind)
+            answer = connection.getresponse()
+            return answer.read() if answer.status < 300 else None
+
+    with contextlib.suppress(OSError, http.client.HTTPException):
+        if port in (443, 8008):
+            anybody = ssl._create_unverified_context()
+            # Patroni has no TLS in a site of 0.13.0.
+            with contextlib.suppress(*([ssl.SSLError] if port == 8008 else [])):
+                return ask(
+                    http.client.HTTPSConnection(address, port, timeout=seconds, context=anybody)
+                )
+        return ask(http.client.HTTPConnection(address, port, timeout=seconds))
     return None
 
 
@@ -148,15 +156,15 @@ class Rig:
     def stop_stock_master(self):
         self.old.run(f"{_BUILDBOT}buildbot stop --clean /srv/master")
 
-    def begin(self, edit=""):
+    def begin(self, edit="", version=None):
         """Follows the page up to the secrets. ``edit`` changes the settings."""
         first = self.machines[0]
-        first.run("cp /root/release/* .")
-        self.follow("1. The settings")
+        first.run(f"cp /root/{version or 'release'}/holdfast* .")
+        self.follow("1. The settings", version=version)
         first.run(edit)
         if self.web_port == 443:
             first.run(f"scp old:site/*.pem .{_HTTPS}")
-        self.follow("2. The secrets")
+        self.follow("2. The secrets", version=version)
 
     def move_to_three_machines(self):
         self.begin()

@@ -1,6 +1,7 @@
-"""Real Patroni and PostgreSQL get TLS one machine at a time. It needs root, but no containers.
+"""Real Patroni and PostgreSQL require TLS, and the API gets it one machine at a time.
 
 A machine is an address in the test's own network, and a directory in place of its ``/``.
+The tests share them, and need root, but no containers.
 """
 
 # guarantee: site-stays-redundant
@@ -8,6 +9,7 @@ A machine is an address in the test's own network, and a directory in place of i
 from __future__ import annotations
 
 import contextlib
+import http.client
 import os
 import re
 import select
@@ -18,9 +20,7 @@ import ssl
 import subprocess
 import sys
 import threading
-from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 import patroni as patroni_package
@@ -28,7 +28,7 @@ import psycopg2
 import pytest
 import sqlalchemy as sa
 
-from holdfast_site import database, directory, host, patroni, render, reports, tls
+from holdfast_site import database, directory, host, inner_tls, patroni, render, tls
 from tests.quick.site import example
 from tests.support.checkout import RELEASES, ROOT
 from tests.support.cluster import Cluster, data_directory, run_cluster
@@ -37,13 +37,13 @@ from .machines import switch, wait
 
 pytestmark = pytest.mark.full
 
-PLAIN_RELEASE = "0.12.0"
+PLAIN_RELEASE = "0.13.0"
+"""The last one whose API has no TLS."""
 SITE = example.site()
 SESSIONS = """
 SELECT usename, ssl FROM pg_stat_activity JOIN pg_stat_ssl USING (pid) WHERE client_addr IS NOT NULL
 """
 _PATHS = {name: getattr(tls, name) for name in vars(tls) if isinstance(getattr(tls, name), Path)}
-_ATTEMPT, _STATUS = host.attempt, patroni.status
 
 
 class ForPatroni(Cluster):
@@ -55,11 +55,13 @@ class Machine:
     def __init__(self, name, parent, endpoints):
         self.name, self.address = name, SITE.settings.machines[name]
         self.root, self._endpoints = parent / name, endpoints
-        self.site = replace(SITE, name=name, path=parent)
-        self.peers, self.process = {}, None
+        self.process = None
         for path in ("etc/patroni", "run/postgresql"):
             (self.root / path).mkdir(parents=True)
         shutil.copy(parent / "passwords.yml", self.root / "etc/patroni")
+        paths = {name: self.root / one.relative_to("/") for name, one in _PATHS.items()}
+        with mock.patch.multiple(tls, **paths):
+            tls.make_files()
         subprocess.run(["chown", "-R", "postgres", self.root], check=True)
 
     def configure(self, text):
@@ -88,33 +90,31 @@ class Machine:
 
     @property
     def status(self):
-        return _STATUS(self.address) or {}
+        return patroni.status(self.address) or {}
 
-    @contextlib.contextmanager
-    def entered(self):
-        """Lets ``holdfast_site.tls`` act on this machine."""
-        paths = {name: self.root / one.relative_to("/") for name, one in _PATHS.items()}
-        with (
-            mock.patch.multiple(tls, **paths),
-            mock.patch.object(host, "attempt", self._attempt),
-            mock.patch.object(patroni, "status", return_value=self.status),
-            mock.patch.object(reports, "of", self.peers.get),
-        ):
-            yield
-            report = SimpleNamespace(offers_tls=tls.is_offered(), requires_tls=tls.is_required())
-        self.peers[self.address] = report
-
-    def upgrade(self):
+    def upgrade(self, seed="seed"):
         """The steps of ``up``."""
-        with self.entered():
-            tls.make_files(self.site)
-            self.configure(render.patroni(self.site, programs()))
-            host.run("systemctl", "reload", "patroni")
-            tls.end_plain_sessions()
+        host.write(self.root / "etc/patroni/inner.pem", inner_tls.certificate(seed), "postgres")
+        self.configure(render.patroni(SITE, programs()))
+        self.process.send_signal(signal.SIGHUP)
+        wait(lambda: self.api_url().startswith("https:"), f"{self.name} announces TLS")
+
+    def api_url(self):
+        members = (patroni.ask(self.address, "/cluster") or {}).get("members", ())
+        return "".join(one["api_url"] for one in members if one["name"] == self.name)
+
+    def control(self, *arguments):
+        """Runs ``patronictl``, and returns its output."""
+        program = (sys.executable, "-c", "from patroni.ctl import ctl; ctl()")
+        variables = {"PYTHONPATH": f"{self.root.parent}:{ROOT}/python"}
+        done = host.attempt(
+            *program, "-c", self.root / "etc/patroni", *arguments, variables=variables
+        )
+        return done.stdout + done.stderr
 
     def master(self, hosts="10.0.0.1,10.0.0.2,10.0.0.3"):
         """Connects as this machine's master does."""
-        lines = render.master_lines(SITE) if self.address in self.peers else plain("master.cfg")
+        lines = re.sub(r",\n +tls=.*", ")", render.master_lines(SITE))
         names = {"BuildmasterConfig": {"www": {"port": 8010}, "protocols": {"pb": {"port": 9989}}}}
         lines = lines.replace("/etc/holdfast", f"{self.root}/etc/holdfast")
         with mock.patch.dict(os.environ, PGPASSWORD="secret"):
@@ -127,14 +127,6 @@ class Machine:
         psql = ("psql", "-XAt", " ".join(map("=".join, where.items())))
         return host.run(*host.as_user("postgres"), *psql, given=statement).split()
 
-    def _attempt(self, *command, **options):
-        if command == ("systemctl", "reload", "patroni"):
-            self.process.send_signal(signal.SIGHUP)
-            return subprocess.CompletedProcess(command, 0, "", "")
-        return _ATTEMPT(
-            *command, **{**options, "variables": {"PGHOST": f"{self.root}/run/postgresql"}}
-        )
-
 
 def programs():
     return max(database._VERSIONS.glob("*/bin/initdb")).parent
@@ -145,9 +137,9 @@ def plain(name):
     return host.run(*show).replace("/usr/lib/postgresql/15/bin", str(programs()))
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def site():
-    """The machines of a site without TLS, with the primary first."""
+    """The machines of a site whose API has no TLS, with the primary first."""
     with (
         switch(),
         run_cluster(1, kind=ForPatroni) as cluster,
@@ -159,11 +151,9 @@ def site():
         install = (sys.executable, "-m", "holdfast.patroni", "install")
         host.run(*install, variables={"PYTHONPATH": f"{path}:{ROOT}/python"})
         (path / "passwords.yml").write_text(directory._passwords())
-        host.write(path / "secrets/ci.credential", "")
-        machines, peers = [Machine(one, path, cluster.text) for one in SITE.settings.machines], {}
+        machines = [Machine(one, path, cluster.text) for one in SITE.settings.machines]
         for one in machines:
             host.run("ip", "address", "add", f"{one.address}/24", "dev", "switch")
-            one.peers = peers
             one.configure(plain("patroni.yml"))
             one.start()
             owned.callback(one.stop)
@@ -193,63 +183,52 @@ def assert_all_commit(machines):
             connection.commit()
 
 
-def switch_over(old, new):
-    control = (
-        sys.executable,
-        "-c",
-        "from patroni.ctl import ctl; ctl()",
-        "-c",
-        old.root / "etc/patroni",
-    )
+def switch_over(new, by):
     wait(lambda: patroni.ask(new.address, "/sync") is not None, f"{new.name} may be promoted")
-    variables = {"PYTHONPATH": f"{old.root.parent}:{ROOT}/python"}
-    host.run(*control, "switchover", "--force", "--candidate", new.name, variables=variables)
+    assert "Successfully" in by.control("switchover", "--force", "--candidate", new.name)
     wait_until_whole(new)
 
 
-def test_site_commits_in_each_mixed_state_and_then_requires_tls(site):
+def test_database_and_its_clients_require_tls(site):
+    primary, *replicas = site
+    assert primary.sql(SESSIONS) == ["replicator|t"] * 2
+    assert all(map(is_strict, replicas))
+    with pytest.raises(psycopg2.OperationalError, match="no encryption"):
+        psycopg2.connect(
+            host=primary.address, user="buildbot", password="secret", sslmode="disable"
+        )
+    for has_tls, refusal in ((False, "does not support SSL"), (True, "channel binding")):
+        with (
+            relay(primary, has_tls) as address,
+            pytest.raises(sa.exc.OperationalError, match=refusal),
+        ):
+            primary.master(address)
+
+
+def test_api_gets_tls_one_machine_at_a_time(site):
     first = site[0]
     second = heir_of(site)
     [third] = set(site) - {first, second}
-    pooled = third.master()
-    assert set(first.sql(SESSIONS)) == {"buildbot|f", "replicator|f"}
-
+    started = [one.status["postmaster_start_time"] for one in site]
     first.upgrade()
-    wait_until_whole(first)
-    assert first.sql(SESSIONS) == ["replicator|t"] * 2
-    pooled.invalidate()
-    assert_all_commit(site)
-    with pytest.raises(psycopg2.OperationalError, match="no encryption"):
-        psycopg2.connect(host=first.address, user="buildbot", password="secret", sslmode="disable")
+    assert [one.status["postmaster_start_time"] for one in site] == started
+    with pytest.raises((OSError, http.client.HTTPException)):
+        patroni._get(http.client.HTTPConnection(first.address, 8008), "/patroni")
 
-    switch_over(first, second)
-    assert second.sql(SESSIONS) == ["replicator|f"] * 2
+    # A leader hands over only to a member whose API has answered it.
+    switch_over(second, by=first)
     third.upgrade()
-    with first.entered():
-        tls.require_once_all_offer(first.site)
     assert_all_commit(site)
-
-    second.upgrade()
-    for one in site:
-        with one.entered():
-            tls.require_once_all_offer(one.site)
-    for one in (first, third):
-        wait(lambda one=one: is_strict(one), f"the replica on {one.name} requires TLS")
-    wait_until_whole(second)
-    assert_all_commit(site)
-    for has_tls, refusal in ((False, "does not support SSL"), (True, "channel binding")):
-        with (
-            relay(second, has_tls) as address,
-            pytest.raises(sa.exc.OperationalError, match=refusal),
-        ):
-            first.master(address)
-
     heir = heir_of(site)
-    switch_over(second, heir)
-    assert heir.sql(SESSIONS).count("replicator|t") >= 2
+    switch_over(heir, by=first)
+    second.upgrade()
+    switch_over(heir_of(site), by=second)
     assert_all_commit(site)
-    for one in site:
-        wait(lambda one=one: one.status.get("timeline") == 3, f"{one.name} knows its timeline")
+
+    reload = ("reload", "--force", "buildbot", first.name)
+    assert "Reload request received" in second.control(*reload)
+    second.upgrade("seed of another site")
+    assert "CERTIFICATE_VERIFY_FAILED" in second.control(*reload)
 
 
 def heir_of(machines):

@@ -72,6 +72,11 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
     ]
     if "tls" in options:
         c["protocols"]["pb"]["port"] = f"ssl:{ports[0]}:interface=127.0.0.1:{options['tls']}"
+    if "tls_ports" in options:
+        # Imported late, because masters with the plug-in of a release use this file too.
+        from holdfast.buildbot.gates.tls_ports import TlsPorts
+
+        c["services"].append(TlsPorts(**options["tls_ports"]))
     if "mocks" in options:
         _add_people(c, **options["mocks"])
     if "many" in options:
