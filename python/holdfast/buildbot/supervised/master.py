@@ -30,7 +30,7 @@ from holdfast.buildbot.gates import web
 from holdfast.buildbot.gates.builds import running_builds
 from holdfast.buildbot.locks.service import LockService
 from holdfast.buildbot.remarks import Remark
-from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database import dialects, stock_row
 from holdfast.buildbot.supervised import configuration, duplicate_masters, files, load_lock, logs
 from holdfast.buildbot.supervised.connection import ERRORS_MAX
 from holdfast.buildbot.supervised.ports import Ports
@@ -342,8 +342,9 @@ class Supervised:
             connection.flush()
             os._exit(0)
 
-    def _find_id(self, find: Call, name: str) -> Any:
-        return find(name + self._suffix if name == self.home else name)
+    async def _find_id(self, find: Call, name: str) -> Any:
+        db, own = self._master.db, name + self._suffix if name == self.home else name
+        return await db.pool.do(stock_row.id_of, db.model.masters, own) or await find(own)
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(files.first_cause(error), CannotListenError):

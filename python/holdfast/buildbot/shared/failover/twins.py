@@ -2,14 +2,17 @@
 
 Buildbot cleans up only after a master's own name. The registry would keep changes and reports for a
 twin's name, which no master may use again.
+
+The active twin also lets a stock master clean up after it (:mod:`..database.stock_row`).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Callable
 
 from holdfast.buildbot.core.loops import SWEEP_S, Loop
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.database import stock_row
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -31,13 +34,16 @@ class Twins:
         books: Bookkeeping,
         registry: Registry,
         peers: Peers,
+        is_active: Callable[[], bool],
     ) -> None:
         self._master = master
         self._supervision = supervision
         self._books = books
         self._registry = registry
         self._peers = peers
+        self._is_active = is_active
         self._has_looked = False
+        self._has_stock_row = False
         self.loop = Loop(master.reactor, "cleaning up after earlier masters", self._round, 0.5)
 
     async def _round(self) -> None:
@@ -45,6 +51,10 @@ class Twins:
         # This master now has the site's ports, so no stock master runs in the directory.
         if master.masterHeartbeatService.parent is None:
             return
+        if self._is_active() and not self._has_stock_row:
+            table, home = master.db.model.masters, self._supervision.home
+            await pool.do_with_transaction(stock_row.take, table, home, master.masterid)
+            self._has_stock_row = True
         absent = self._registry.by_master.keys() - self._peers.by_id.keys() - {master.masterid}
         if self._has_looked and not absent:
             return
@@ -52,7 +62,8 @@ class Twins:
         for other in await master.db.masters.getMasters():
             if other.id in members or not self._supervision.is_twin(other.name):
                 continue
-            if other.active and other.name == self._supervision.home:
+            # A stock master has run under this row, unless a twin has joined just now.
+            if other.active and other.id not in await pool.do(self._books.member_ids):
                 note("the last master of this directory has not stopped in order: cleaning up")
                 await master.data.updates.masterStopped(name=other.name, masterid=other.id)
             if other.id in absent:

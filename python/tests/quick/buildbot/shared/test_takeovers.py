@@ -161,7 +161,7 @@ def test_stopping_master_retries_its_builds_unless_a_user_cancels_them(site, ask
 
 @pytest.mark.parametrize(
     ("name", "is_active", "result"),
-    [(HOME, True, RETRY), (HOME, False, None), (f"{HOME}#2", True, None), ("b:/ci", True, None)],
+    [(HOME, True, RETRY), (HOME, False, None), (f"{HOME}#2", True, RETRY), ("b:/ci", True, None)],
 )
 def test_twin_cleans_up_after_the_stock_master_of_its_directory(site, name, is_active, result):
     begin_build(site, stock := site.start(name=name, is_stock=True))

@@ -13,6 +13,7 @@ import signal
 import stat
 
 import pytest
+from buildbot.util.sautils import hash_columns
 
 from tests.support.cluster import wait_until
 
@@ -171,3 +172,26 @@ def test_return_builds_nothing_again_and_a_clean_stop_waits_for_the_builds(rig):
     rig.wait_gone()
     assert rig.results("long") == [*history, SUCCESS]
     rig.assert_scheduled_once(["on stock"])
+
+
+def test_stock_master_and_supervisor_clean_up_after_each_others_power_cut(rig):
+    def cut_power_and(start):
+        history = rig.results("long")
+        rig.begin_long_build()
+        rig.kill_all()
+        (rig.path / "go").touch()
+        start()
+        rig.hook(revision=(revision := f"after build {len(history)}"))
+        rig.wait_results("long", [*history, RETRY, SUCCESS])
+        rig.assert_scheduled_once([revision])
+
+    rig.run("start")
+    # The row that stock then takes is not the one with which the supervisor starts.
+    os.kill(first := rig.active(), signal.SIGKILL)
+    rig.active(but=first)
+    cut_power_and(rig.start_stock)
+    cut_power_and(lambda: rig.run("start"))
+    rig.run("stop")
+    [(home, found_by)] = rig.query("SELECT name, name_hash FROM masters WHERE id = 1")
+    assert found_by == hash_columns(home)
+    assert rig.query("SELECT name FROM masters GROUP BY name HAVING count(*) > 1") == []
