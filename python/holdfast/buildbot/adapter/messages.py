@@ -36,12 +36,6 @@ def consumer_of(reporter: Any) -> Any:
     return reporter._got_event
 
 
-@_REPORTER.uses(Use.SHARED, "_event_consumers")
-def subscriptions_of(reporter: Any) -> Any:
-    """Returns the reporter's own dictionary of its subscriptions, by their filters."""
-    return reporter._event_consumers
-
-
 @Part("buildbot.reporters.http:HttpStatusPush").uses(Use.SHARED, "_http")
 @Part("buildbot.util.httpclientservice:HTTPSession").uses(Use.SHARED, "base_url")
 def url_of(reporter: Any) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Callable
 
-from buildbot.reporters.base import ReporterBase
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
@@ -52,14 +51,3 @@ def install(
     patches.wrap(master.mq, adapter.messages.PRODUCE, produce)
     patches.wrap(master.mq, adapter.messages.CONSUME, start_consuming)
     patches.set(master.mq, adapter.messages.WAIT, waits.until_event)
-
-
-async def resubscribe_reporters(master: BuildMaster) -> None:
-    """Resubscribes the running reporters after the plugin was added or removed."""
-    for reporter in master.service_manager:
-        if isinstance(reporter, ReporterBase):
-            consume = adapter.messages.consumer_of(reporter)
-            subscriptions = adapter.messages.subscriptions_of(reporter)
-            for filter_, consumer in list(subscriptions.items()):
-                await defer.maybeDeferred(consumer.stopConsuming)
-                subscriptions[filter_] = await master.mq.startConsuming(consume, filter_)

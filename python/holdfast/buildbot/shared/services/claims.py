@@ -12,7 +12,7 @@ from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.activity import claim_now, running, wake
+from holdfast.buildbot.adapter.activity import claim_now, wake
 from holdfast.buildbot.core.loops import Loop, spawn, wait_until
 from holdfast.buildbot.shared.database.claim_tables import ClaimTable
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
@@ -61,21 +61,16 @@ class Claims:
             one.service.name for one in self._holders if one.table is table and one.service.active
         )
 
-    async def adopt(
+    def adopt(
         self, patches: Patches, manager: Any, holder_of: Callable[[Any], Holder | None]
     ) -> None:
-        """Adopts a manager's current and future services. ``holder_of`` may return None."""
+        """Adopts each service that a manager gets from now on. ``holder_of`` may return None."""
 
-        def keep(service: Any) -> Holder | None:
+        def adopt(service: Any) -> None:
             holder = holder_of(service) if isinstance(service, ClusteredBuildbotService) else None
             if holder is not None:
                 holder.is_resting, holder.adopt_again = self._is_resting, adopt_again
                 self._holders.append(holder)
-            return holder
-
-        def adopt(service: Any) -> None:
-            holder = keep(service)
-            if holder is not None:
                 holder.adopt()
 
         def adopt_again(service: Any) -> None:
@@ -87,8 +82,6 @@ class Claims:
             return add(service)
 
         patches.wrap(manager, adapter.services.ADD, add_service)
-        found = [holder for holder in map(keep, running(manager)) if holder is not None]
-        await _all(found, lambda holder: holder.adopt_running(), "adopting")
 
     async def hand_over(self, is_last: Callable[[], bool]) -> None:
         """Releases each service as soon as it is idle, and stops claiming.
@@ -123,12 +116,6 @@ class Claims:
             if holder.tenure is None:
                 wake(holder.service)
         self.loop.wake()
-
-    async def hand_back(self) -> None:
-        """Returns control of all services to Buildbot. No poll runs while the schedulers change."""
-        await _all(self._in(self.sources), lambda one: one.hand_over(), "handing over")
-        await _all(self._in(self.schedulers), lambda one: one.hand_back(), "handing back")
-        await _all(self.holders(Holder), lambda one: one.hand_back(), "handing back")
 
     async def free(self, masterid: int) -> int:
         """Deletes all claims of a master; returns how many were deleted."""

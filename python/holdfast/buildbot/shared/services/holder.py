@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.activity import finish_polls, rest, wake
+from holdfast.buildbot.adapter.activity import rest, wake
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.mutex import Lock
@@ -58,7 +58,7 @@ class Tenure:
 
 
 class Holder:
-    """Holds one service, from :meth:`adopt` until it stops or is handed back."""
+    """Holds one service, from :meth:`adopt` until it stops."""
 
     def __init__(self, master: BuildMaster, service: Any, table: ClaimTable) -> None:
         self.master = master
@@ -69,7 +69,7 @@ class Holder:
         self.is_resting = False
         """Whether the service must not be claimed again."""
         self.is_gone = False
-        """Whether the service has stopped, or was handed back."""
+        """Whether the service has stopped."""
         self.is_heir = False
         """Whether the current tenure began later than the start of the service."""
         self.adopt_again: Callable[[Any], None] = lambda _service: None
@@ -83,14 +83,6 @@ class Holder:
         self.patches.set(self.service, adapter.activity.RELEASE, self._release)
         self.patches.wrap(self.service, adapter.activity.STOP, self._stop)
         self.patches.wrap(self.service, adapter.activity.RECONFIGURE, self._reconfigure)
-
-    async def adopt_running(self) -> None:
-        """Takes charge of a service that runs without the plugin. It keeps its claim."""
-        await rest(self.service)
-        await finish_polls(self.service)
-        await self._deactivate()
-        self.adopt()
-        wake(self.service)
 
     def lost(self, tenure: Tenure) -> None:
         """Steps down, because a tenure has ended. The service then claims again."""
@@ -114,15 +106,6 @@ class Holder:
     async def leave(self, is_last: Callable[[], bool]) -> None:  # noqa: ARG002
         """Hands the service over at a stop. This may be the last master with the plugin."""
         await self.hand_over()
-
-    async def hand_back(self) -> None:
-        """Returns control of the service to Buildbot."""
-        await self.hand_over()
-        self._let_go()
-        wake(self.service)
-        # Waits for Buildbot's first attempt to claim and activate it.
-        await rest(self.service)
-        wake(self.service)
 
     def deactivated(self) -> None:
         """Called after each deactivation, for subclasses."""

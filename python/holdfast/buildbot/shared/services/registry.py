@@ -90,11 +90,6 @@ class Registry:
             self._predecessors = succession.predecessors(wanted, rows)
         self._set(wanted)
 
-    async def leave(self) -> None:
-        """Deletes this master's row, because the plugin is removed."""
-        await self.loop.stop()
-        await self._master.db.pool.do_with_transaction(self._books.forget, self._master.masterid)
-
     async def exchange(self) -> None:
         """Writes this master's row if it has changed, and reads all rows."""
         pool, me, now = self._master.db.pool, self._master.masterid, int(time.time())

@@ -163,12 +163,6 @@ class Scheduler(Holder):
                 break
         await self.hand_over()
 
-    async def hand_back(self) -> None:
-        """Handles the newest changes first, because Buildbot will not look for them."""
-        async with self.turn:
-            await self.catch_up()
-        await super().hand_back()
-
     def deactivated(self) -> None:
         """Clears the scheduler's cached state, which the next owner may change."""
         service = self.service

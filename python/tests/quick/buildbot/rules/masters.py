@@ -100,7 +100,7 @@ class Master(BuildMaster):
         self.config = config_of(services)
         self.service_manager.startService(), self.change_svc.startService()
         hold = lambda source: Holder(self, source, self.claims.sources)  # noqa: E731
-        self.world.result(self.claims.adopt(Patches(), self.change_svc, hold))
+        self.claims.adopt(Patches(), self.change_svc, hold)
         self.world.result(self.reconfigServiceWithBuildbotConfig(self.config))
         self.masterHeartbeatService.parent = self
         self.role.loop.start()

@@ -17,7 +17,7 @@ from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.services.scheduler import LEAVING_S
 
 from .masters import RIVAL
-from .services import POLL_S, Poller, Scheduler
+from .services import Poller, Scheduler
 
 both_kinds = pytest.mark.parametrize("kind", [Scheduler, Poller])
 
@@ -107,22 +107,6 @@ def test_eviction_fences_out_a_resting_service_that_hangs(site, has_resumed):
     assert (evicted, len(site.owners())) == ([None], 2 * has_resumed)
     pause.end()
     assert site.built() == ["a"] * has_resumed
-
-
-def test_plug_in_can_be_added_to_a_running_master_and_removed_again(site):
-    master = site.start(scheduler := Scheduler(), poller := Poller("a"), is_stock=True)
-    for revision, is_stock in [("b", False), ("c", True), ("d", False)]:
-        poller.commits.append(revision)
-        assert master.reconfigure(Scheduler(), Poller(), is_stock=is_stock)
-        site.wait(POLL_S)
-        assert site.built() == poller.commits
-    assert scheduler.events.count("activate") == 4
-
-
-def test_plug_in_can_be_removed_from_a_master_that_runs_nothing(site):
-    owner, other = site.start(Scheduler()), site.start(Scheduler())
-    assert other.reconfigure(Scheduler(), is_stock=True)
-    assert site.owners() == [owner.masterid]
 
 
 @pytest.mark.parametrize("is_reconfiguring", [False, True])

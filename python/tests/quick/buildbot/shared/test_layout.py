@@ -6,6 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from buildbot.config import ConfigErrors
 from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
@@ -22,16 +23,22 @@ def layout_of(master):
     return master.service_manager.namedServices["Holdfast"].layout
 
 
-@pytest.mark.parametrize("is_stock", [True, False])
-def test_reconfiguration_cannot_turn_standby_on(site, is_stock):
-    site.start(is_stock=is_stock).reconfigure(standby=True)
-    assert site.said("cannot turn standby on or off") == 1
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [({}, {"standby": True}), ({}, {"is_stock": True}), ({"is_stock": True}, {})],
+)
+def test_reconfiguration_turns_neither_the_layout_nor_standby_on_or_off(site, before, after):
+    master = site.start(Scheduler(), **before)
+    master.reconfigure(Scheduler(), **after)
+    assert site.said("on or off; restart the master") == 1
+    master.push("a")
+    assert site.built() == ["a"]
 
 
 def test_unfit_database_is_not_joined(site, monkeypatch):
-    master = site.start(is_stock=True)
     monkeypatch.setattr(dialects, "unfit", lambda *_, **__: "it has no row locks")
-    master.reconfigure()
+    site.start()
+    assert site.take_errors() == [ConfigErrors]
     assert (site.said("it has no row locks"), site.state("members")) == (1, {})
 
 
@@ -43,11 +50,12 @@ def test_master_joins_beside_a_row_without_epochs_only_if_it_does_not_beat(site,
     site.wait()
     if not is_running:
         site.running.remove(old)
-    site.start(is_stock=True).reconfigure()
+    site.start()
     site.wait(5)
     releases = [row["release"] for name, row in site.state("members").items() if name.isdigit()]
     assert releases == ([None] if is_running else [None, __version__])
     assert site.said("the plugin of old is too old; stop all masters") == is_running
+    assert site.take_errors() == [ConfigErrors] * is_running
 
 
 def test_only_new_settings_make_a_new_link_to_the_cluster(site):

@@ -60,7 +60,9 @@ def test_predecessor_is_forgotten_if_it_ends_soon(site, end, after_s, left):
 
 def test_predecessor_may_be_forgotten_by_someone_else(site):
     old, _ = site.start(name="old:/ci"), site.start(name="new:/ci")
-    old.reconfigure(is_stock=True)
+    old.stop()
+    wants = "SELECT id FROM objects WHERE name = 'wants'"
+    site.sql(f"DELETE FROM object_state WHERE name = '1' AND objectid IN ({wants})")
     site.wait()
     assert (list(site.state("wants")), site.said("replaces")) == (["2"], 0)
 

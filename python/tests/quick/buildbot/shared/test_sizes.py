@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-from buildbot.changes.base import ChangeSource
 from twisted.internet import defer
 
 from holdfast.buildbot.shared.services.holder import Holder
@@ -23,14 +22,6 @@ def test_changes_are_built_after_many_schedulers_have_waited_for_one_message(sit
     master.push("b")
     assert site.built() == ["a", "b"]
     assert [one.result["bsid"] for one in waits] == [1] * CROWD
-
-
-def test_removing_the_plugin_hands_many_sources_back(site):
-    sources = [ChangeSource(name=str(nth)) for nth in range(200)]
-    master = site.start(*sources)
-    master.reconfigure(*sources, is_stock=True)
-    assert not master.initLock.locked
-    assert all(one.active for one in sources)
 
 
 def test_fence_is_one_statement_for_each_commit(site):

@@ -39,7 +39,7 @@ await began
 
 @pytest.fixture(scope="module")
 def farm(new_farm, repository):
-    options = {"mq": "other", "repository": str(repository.path)}
+    options = {"repository": str(repository.path)}
     with new_farm(a=options, b=options) as farm:
         yield farm
 
@@ -62,11 +62,7 @@ def test_upgrade_master_neither_ends_a_master_nor_prevents_a_take_over(farm):
 def test_changes_of_the_last_poll_are_scheduled(farm):
     host = next((one for one in farm.hosts if one.is_running), farm.hosts[0])
     farm.start(host)
-    assert host.ask(LATE_POLL % "removed") is None
-    host.reconfigure(plugin=None)
-    assert farm.scheduled("quick") == ["removed"]
-    host.reconfigure(plugin=farm.plugin)
     assert host.ask(LATE_POLL % "stopped") is None
     host.stop()
-    assert farm.scheduled("quick") == ["removed", "stopped"]
+    assert farm.scheduled("quick") == ["stopped"]
     assert not host.errors()

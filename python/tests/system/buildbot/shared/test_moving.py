@@ -1,4 +1,4 @@
-"""A site with another message queue adds the plug-in, changes settings, and removes it."""
+"""A site with another message queue moves to the plug-in, changes settings, and goes back."""
 
 # guarantee: unchanged-schema
 
@@ -41,48 +41,37 @@ def assert_each_once(farm):
     farm.check()
 
 
-def test_comes_changes_and_goes_by_sighup(farm):
+def assert_needs_a_restart(master, plugin):
+    master.write_config(plugin=plugin)
+    master.forget_log()
+    master.signal(signal.SIGHUP)
+    master.wait_log("on or off; restart the master")
+    master.wait_log("seconds)")
+    master.excuse_errors()
+
+
+def test_comes_and_goes_by_a_restart_and_changes_by_sighup(farm):
     master = farm.hosts[0]
+    assert_needs_a_restart(master, farm.plugin)
     build(farm, "stock")
+    assert farm.sql(ROWS) == []
+    master.stop()
+    farm.start(master)
     with farm.holding("main"):
         master.hook("throughout")
         farm.running("throughout")
-        for step, plugin in (
-            ("added", farm.plugin),
-            ("in place", farm.plugin),
-            ("changed", {**farm.plugin, "lease": 5, "master_name": "renamed"}),
-            ("removed", None),
-        ):
-            master.reconfigure(plugin=plugin)
-            master.hook(step, "chain")
-            farm.wait(lambda one=step: farm.results(one) == [SUCCESS] * 3, f"{step} is built")
+        master.reconfigure(plugin={**farm.plugin, "lease": 5, "master_name": "renamed"})
+        assert_needs_a_restart(master, None)
+        master.hook("changed", "chain")
+        farm.wait(lambda: farm.results("changed") == [SUCCESS] * 3, "the plug-in goes on")
     farm.wait(lambda: farm.results("throughout") == [SUCCESS], "the build goes on")
-    assert farm.sql(ROWS) == []
-    assert farm.lines("bot") == [["a", "start"], ["a", "stop"]]
+    assert farm.lines("bot") == [["a", "start"]]
     assert "as master 'renamed'" in master.log()
     assert_each_once(farm)
 
 
 def test_changes_that_stock_has_built_meanwhile_are_not_built_again(farm):
     master, other = farm.hosts
-    # A start that fails half-way is undone, and the next reconfiguration tries again.
-    master.ask("""
-    from holdfast.buildbot.shared.database.feed import Feed
-    stock = Feed.open_ledgers
-
-    async def fail(*_):
-        Feed.open_ledgers = stock
-        raise OSError("only once")
-
-    Feed.open_ledgers = fail
-    """)
-    master.write_config(plugin=farm.plugin)
-    master.signal(signal.SIGHUP)
-    master.wait_log("partially applied")
-    assert "members" not in farm.column(ROWS)
-    master.excuse_errors()
-    master.reconfigure()
-    assert "members" in farm.column(ROWS)
     build(farm, "before")
     # Its rows stay, and look like those of a dead master.
     master.kill()
