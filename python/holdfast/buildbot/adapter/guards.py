@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from types import CodeType
 
-_ADVICE = "Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
+_ADVICE = "Use Buildbot 4.3 or 4.4 with SQLAlchemy 2, or a later release of Holdfast"
 
 
 def complaint(use: Use, sources: Iterable[Any] = ()) -> str | None:

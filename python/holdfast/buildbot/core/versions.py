@@ -12,8 +12,8 @@ from buildbot.util.service import BuildbotService
 
 OLDEST = (4, 2)
 """The oldest supported version of Buildbot."""
-NEWEST = (4, 3, 0)
-"""The newest tested version."""
+NEWEST = (4, 4, 0)
+"""The newest tested version. Its first release candidate was tested."""
 
 
 def is_served() -> bool:
@@ -51,7 +51,7 @@ class Unserved(BuildbotService):
     def checkConfig(self, *_args: Any, **_kwargs: Any) -> None:  # noqa: N802
         """Reports the error."""
         config.error(
-            f"Holdfast works with Buildbot 4.2 and 4.3; this is Buildbot {buildbot.version}"
+            f"Holdfast works with Buildbot 4.2 to 4.4; this is Buildbot {buildbot.version}"
         )
 
     def access(self, *_args: Any, **_kwargs: Any) -> Unserved:

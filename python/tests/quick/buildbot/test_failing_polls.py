@@ -9,7 +9,7 @@ import pytest
 from buildbot.changes.p4poller import P4Source
 from buildbot.changes.svnpoller import SVNPoller
 from twisted.internet import defer, task
-from twisted.logger import capturedLogs
+from twisted.logger import Logger, capturedLogs
 
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.polling.poll_times import HAND_OVER_S, PERIOD_S, PollTimes
@@ -88,6 +88,7 @@ def test_source_moves_after_three_failures_in_a_row_and_then_rarely():
 def test_error_that_a_poller_only_logs_counts(kind, step, cause):
     service = kind.__new__(kind)
     vars(service).update(last_change=None, project="", _prefix="trunk", p4port="", p4base="")
+    service._logger = Logger()
     setattr(service, step, lambda: defer.fail(OSError("no route")))
     poller = poller_of(service)
     with capturedLogs():

@@ -54,6 +54,9 @@ class Wire(Connection):
     def remotePrint(self, **_):  # noqa: N802
         return defer.succeed(None)
 
+    def get_peer(self):
+        return "w"
+
     def waitShutdown(self):  # noqa: N802
         return defer.succeed(None)
 

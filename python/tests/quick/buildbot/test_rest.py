@@ -7,19 +7,23 @@ import functools
 import gzip
 import json
 import runpy
+from types import SimpleNamespace
 
 import pytest
 from buildbot.util import toJson
 from buildbot.www import rest
-from twisted.internet import reactor
+from twisted.internet import defer, reactor
 from twisted.python.failure import Failure
 from twisted.web import http, server
 from twisted.web.test.requesthelper import DummyChannel
 
 import holdfast.buildbot.service  # noqa: F401 - as in a master.cfg
 from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.rest import write_json
 
 STOCK = vars(runpy.run_path(rest.__file__)["V2RootResource"])["_write_json_data"]
+HAS_FAULT = isinstance(STOCK, staticmethod)
+"""Buildbot 4.4 has corrected it."""
 DATA = {"builds": [{"name": f"é{n}", "at": datetime.datetime(2020, 1, 1)} for n in range(500)]}
 ENCODER = json.JSONEncoder(default=toJson, sort_keys=True, indent=2)
 
@@ -44,6 +48,15 @@ def new_request(method=b"GET", encoding=b"identity"):
     return request, channel.transport.written
 
 
+def write_as_stock(request):
+    if HAS_FAULT:
+        return STOCK.__func__(request, ENCODER, DATA)
+    pool = SimpleNamespace(callInThreadWithCallback=lambda done, call: done(True, call()))
+    at_once = SimpleNamespace(getThreadPool=lambda: pool, callFromThread=lambda call, x: call(x))
+    resource = SimpleNamespace(master=SimpleNamespace(reactor=at_once))
+    return defer.ensureDeferred(STOCK(resource, request, ENCODER, DATA))
+
+
 def finished(request, sent):
     """Returns the head and the body of the answer."""
     request.finish()
@@ -59,8 +72,8 @@ def finished(request, sent):
 @pytest.mark.parametrize("encoding", [b"identity", b"gzip"])
 def test_answer_is_that_of_stock_and_waits_for_the_reactor(queued, method, encoding):
     stock, ours = new_request(method, encoding), new_request(method, encoding)
-    STOCK.__func__(stock[0], ENCODER, DATA)
-    rest.V2RootResource._write_json_data(ours[0], ENCODER, DATA)
+    write_as_stock(stock[0])
+    write_json(ours[0], ENCODER, DATA)
     assert ours[1].getvalue() == b""
     for call in queued:
         call()
@@ -73,7 +86,7 @@ def test_answer_is_that_of_stock_and_waits_for_the_reactor(queued, method, encod
 
 def test_reactor_does_not_compress(queued):
     request, sent = new_request(encoding=b"gzip")
-    rest.V2RootResource._write_json_data(request, ENCODER, DATA)
+    write_json(request, ENCODER, DATA)
     request._encoder.encode = lambda _: pytest.fail("the reactor compresses")
     (write,) = queued
     write()
@@ -83,16 +96,20 @@ def test_reactor_does_not_compress(queued):
 @pytest.mark.parametrize("encoding", [b"identity", b"gzip"])
 def test_client_that_has_left_gets_nothing(queued, encoding):
     request, sent = new_request(encoding=encoding)
-    rest.V2RootResource._write_json_data(request, ENCODER, DATA)
+    write_json(request, ENCODER, DATA)
     request.connectionLost(Failure(ConnectionResetError()))
-    rest.V2RootResource._write_json_data(request, ENCODER, DATA)
+    write_json(request, ENCODER, DATA)
     (write,) = queued
     write()
     assert sent.getvalue() == b""
 
 
+def test_function_is_replaced_only_if_it_has_the_fault():
+    assert (rest.V2RootResource._write_json_data is write_json) == HAS_FAULT
+
+
 @pytest.mark.parametrize(
-    "corrected", [STOCK.__func__, staticmethod(lambda *_: None)], ids=["a method", "the site's"]
+    "corrected", [lambda *_: None, staticmethod(lambda *_: None)], ids=["a method", "the site's"]
 )
 def test_other_correction_stays(monkeypatch, corrected):
     monkeypatch.setattr(rest.V2RootResource, "_write_json_data", corrected)

@@ -23,6 +23,7 @@ from buildbot.worker.local import LocalWorker
 from buildbot.worker.protocols.manager import base as ports
 from buildbot.www.change_hook import ChangeHookResource
 from buildbot.www.rest import V2RootResource
+from twisted.application.internet import StreamServerEndpointService
 from twisted.internet import defer, task
 from twisted.internet.testing import StringTransport
 from twisted.web import resource, server
@@ -280,7 +281,7 @@ class Site:
         if address in self.ports:
             raise OSError("the address is in use")
         self.ports.add(address)
-        return SimpleNamespace(stopListening=lambda: self.ports.remove(address))
+        return SimpleNamespace(stopListening=lambda: self.ports.remove(address), getHost=object)
 
     def _replace_edges(self, monkeypatch):
         confine(monkeypatch, self.clock)
@@ -294,11 +295,21 @@ class Site:
             (buildbot.util.twisted, "ThreadPool", Threads),
             (buildbot.util, "asyncSleep", functools.partial(task.deferLater, self.clock)),
             (enginestrategy, "create_engine", lambda *_, **__: self.masters[-1].engine),
-            (ports, "strports", SimpleNamespace(listen=self._listen)),
+            (ports, "strports", strports_with(self._listen)),
             # This check of the schema is slow, and the same for each master.
             (Model, "is_current", lambda _: defer.succeed(True)),
         ):
             monkeypatch.setattr(owner, name, value)
+
+
+def strports_with(listen):
+    """Stands in for Twisted's module. Buildbot 4.3 calls ``listen``, and 4.4 ``service``."""
+
+    def service(address, factory):
+        endpoint = SimpleNamespace(listen=functools.partial(defer.execute, listen, address))
+        return StreamServerEndpointService(endpoint, factory)
+
+    return SimpleNamespace(listen=listen, service=service)
 
 
 def _end_process(master, code):

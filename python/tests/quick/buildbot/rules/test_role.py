@@ -100,7 +100,8 @@ def ping(master):
     """Makes a master's build wait for a ping, and returns the worker's answer."""
     [build], answer = master.builds, defer.Deferred()
     slot = build.workerforbuilder = WorkerForBuilder(SimpleNamespace(name="b"))
-    slot.worker = SimpleNamespace(conn=SimpleNamespace(remotePrint=lambda **_: answer))
+    connection = SimpleNamespace(remotePrint=lambda **_: answer, get_peer=lambda: "w")
+    slot.worker = SimpleNamespace(conn=connection)
     build.workername = "w"
     slot.ping().addErrback(lambda _: master.builds.remove(build))
     return answer

@@ -54,6 +54,8 @@ class Master(buildbot.master.BuildMaster):
         """Writes its ``master.cfg``."""
         config = self.next_config = MasterConfig()
         config.mq, config.buildbotNetUsageData = {"type": "holdfast"}, None
+        # Buildbot 4.4 also collapses the requests of a builder that the master lacks.
+        config.collapseRequests = False
         if not is_stock:
             plugin = config.services["Holdfast"] = Holdfast(database="shared", **settings)
             plugin.supervision = supervisor

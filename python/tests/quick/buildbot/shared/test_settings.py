@@ -119,7 +119,7 @@ def test_bad_argument_is_an_error(make, reason):
 
 def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
     monkeypatch.delattr(Triggerable, "_buildset_complete_cb")
-    with pytest.raises(ConfigErrors, match=r"4.3.0: Triggerable\._buildset_complete_cb\."):
+    with pytest.raises(ConfigErrors, match=r"\d: Triggerable\._buildset_complete_cb\."):
         load()
     load(services=[shared(database="separate", share=[])], mq={"type": "simple"})
 
@@ -146,7 +146,7 @@ def test_replaced_function_with_other_parameters_is_refused(
         load()
 
 
-@pytest.mark.parametrize(("version", "count"), [("4.3.0", 0), ("4.3.1", 1), ("4.10.dev3", 1)])
+@pytest.mark.parametrize(("version", "count"), [("4.4.0rc1", 0), ("4.4.1", 1), ("4.10.dev3", 1)])
 def test_untested_buildbot_loads_with_a_warning(monkeypatch, version, count):
     monkeypatch.setattr(buildbot, "version", version)
     with warnings.catch_warnings(record=True) as caught:

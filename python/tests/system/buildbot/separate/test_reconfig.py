@@ -176,5 +176,5 @@ def test_older_buildbot_is_told_what_is_served(monkeypatch):
     monkeypatch.setattr(buildbot, "version", "4.1.0")
     with pytest.raises(ConfigErrors) as raised:
         holdfast.buildbot.Holdfast("127.0.0.1:1", lease=5)
-    told = "Holdfast works with Buildbot 4.2 and 4.3; this is Buildbot 4.1.0"
+    told = "Holdfast works with Buildbot 4.2 to 4.4; this is Buildbot 4.1.0"
     assert raised.value.errors == [told]
