@@ -43,7 +43,7 @@ class Site:
         self.schedule(push, force, *others)
         self.add_dependent("after-force", "force")
         self.config = SimpleNamespace(collapseRequests=None)
-        builder = SimpleNamespace(config=self.config, getCollapseRequestsFn=lambda: None)
+        builder = SimpleNamespace(config=self.config)
         master.botmaster.builders["b"] = builder
         self.builderid = self.run(self.updates.findBuilderId("b"))
         self.workerid = self.run(self.updates.findWorkerId("w"))
@@ -116,7 +116,10 @@ class Site:
 
 
 @pytest.fixture
-def sites(world, cluster):
+def sites(world, cluster, monkeypatch):
+    # Buildbot's own collapsing would merge the waiting requests.
+    collapse = "buildbot.process.buildrequest.BuildRequestCollapser.collapse"
+    monkeypatch.setattr(collapse, lambda _self: [])
     both = Site(world, cluster, "a"), Site(world, cluster, "b")
     yield both
     for one in both:
