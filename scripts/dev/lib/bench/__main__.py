@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from statistics import median
@@ -117,7 +118,12 @@ def compare(
             """The list that a worker fills. Starts the worker, unless another row has."""
             if (id(side), interface) not in workers:
                 job = Job(side is etcd, interface, work, size, tasks, **side.marks)
-                workers[id(side), interface] = Contestant(stack, job, side.cluster, side.package)
+                refill = None
+                if used_up := contents.USED_UP.get(work):
+                    fill = used_up.etcd if side is etcd else used_up.holdfast
+                    refill = partial(fill, side.cluster, size)
+                worker = Contestant(stack, job, side.cluster, side.package, refill)
+                workers[id(side), interface] = worker
             return workers[id(side), interface].figures
 
         found = [

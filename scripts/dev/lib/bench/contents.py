@@ -147,6 +147,8 @@ VALUES = Contents(
 CHANGES = Contents(_changes, _etcd_changes)
 STORED = Contents(lambda cluster, size: _save(cluster, size, 1), _nothing)
 OWNERS = Contents(_owners, _nothing)
+USED_UP = {"delete-prefix": VALUES}
+"""The kinds of work that need new contents before each call."""
 OF_WORK = {
     "set": ONE_EACH,
     "set-fenced": ONE_EACH,
@@ -155,6 +157,7 @@ OF_WORK = {
     "get": ONE_EACH,
     "update": ONE_EACH,
     "lock": NOTHING,
+    "delete-prefix": NOTHING,
     "list": VALUES,
     # Few revisions, because etcd sends a late watcher only 1,000 of them every 100 ms.
     "watch": VALUES,

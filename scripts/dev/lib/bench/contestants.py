@@ -9,8 +9,9 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
-from typing import NamedTuple
+from typing import Callable, NamedTuple
 
 from bench.clusters import Cluster
 from bench.job import Job
@@ -32,13 +33,21 @@ class Figures(NamedTuple):
 
 
 class Contestant:
-    """A worker, which ends with the stack. After a failure, it has no figures."""
+    """A worker, which ends with the stack. After a failure, it has no figures.
+
+    ``refill`` runs before each call, and is not measured.
+    """
 
     def __init__(
-        self, stack: contextlib.ExitStack, job: Job, cluster: Cluster, package: Path
+        self,
+        stack: contextlib.ExitStack,
+        job: Job,
+        cluster: Cluster,
+        package: Path,
+        refill: Callable[[], object] | None,
     ) -> None:
         self.figures: list[Figures] = []
-        self._job, self._cluster = job, cluster
+        self._job, self._cluster, self._refill = job, cluster, refill
         command = [sys.executable, "-m", "bench.worker"]
         if job.interface == "rust":
             command = [os.environ["HOLDFAST_BESIDE"], "worker"]
@@ -59,6 +68,22 @@ class Contestant:
         """Measures the worker for this long."""
         if self._worker.returncode is not None:
             return
+        end, runs = time.monotonic() + seconds, list[list[float]]()
+        while not runs or (self._refill and time.monotonic() < end):
+            if self._refill:
+                self._refill()
+            run = self._run(0 if self._refill else seconds)
+            if run is None:
+                print(f"bench: this worker has failed or hangs: {self._job}", file=sys.stderr)
+                self.figures.clear()
+                self._end()
+                return
+            runs.append(run)
+        calls, took, client, nodes = map(sum, zip(*runs))
+        self.figures.append(Figures(calls / took, client / calls, nodes / calls))
+
+    def _run(self, seconds: float) -> list[float] | None:
+        """The worker's three numbers, and the CPU seconds of the nodes. None after a failure."""
         assert self._worker.stdin
         assert self._worker.stdout
         before, answer = self._cluster.cpu_seconds(), b""
@@ -66,14 +91,8 @@ class Contestant:
             self._worker.stdin.write(b"%f\n" % seconds)
         if select.select([self._worker.stdout], [], [], seconds + HANG_SECONDS)[0]:
             answer = self._worker.stdout.readline()
-        if answer:
-            nodes = self._cluster.cpu_seconds() - before
-            calls, took, client = map(float, answer.split())
-            self.figures.append(Figures(calls / took, client / calls, nodes / calls))
-        else:
-            print(f"bench: this worker has failed or hangs: {self._job}", file=sys.stderr)
-            self.figures.clear()
-            self._end()
+        nodes = self._cluster.cpu_seconds() - before
+        return [*map(float, answer.split()), nodes] if answer else None
 
     def _end(self) -> None:
         if self._worker.returncode is None:

@@ -62,6 +62,7 @@ GROUPS = {
     ],
     # etcd takes no request of two megabytes.
     "python-writes": each("set-fenced set-expire set-two", [VALUE_BYTES, 500_000], "asyncio http"),
+    "delete-prefix": each("delete-prefix", [100, 100_000], "asyncio blocking twisted http command"),
     "everyday": [
         Row("watch", 10_000, "asyncio"),
         Row("get", VALUE_BYTES, "program"),

@@ -81,6 +81,10 @@ async def _list_by_revision(it: Session, _task: int) -> None:
     expect(sum(len(item.value) for item in items), it.job.size * VALUE_BYTES)
 
 
+async def _delete_prefix(it: Session, _task: int) -> None:
+    expect((await it.client.delete_prefix(PREFIX)).deleted, it.job.size)
+
+
 async def _watch(it: Session, _task: int) -> None:
     watch = await it.client.watch_prefix(PREFIX, start_revision=it.job.revision)
     count = total = 0
@@ -112,6 +116,7 @@ WORKS = {
     "update": _update,
     "lock": _lock,
     "list": _list,
+    "delete-prefix": _delete_prefix,
     "watch": _watch,
     "follow": _watch,
     "follow-start": _list_by_revision,

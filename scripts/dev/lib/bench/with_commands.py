@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -17,6 +18,7 @@ HOLDFAST = {
     "get": "state get bench {key}",
     "lock": "lock bench -- true",
     "list": "state list bench",
+    "delete-prefix": "state del bench --prefix item-",
     "watch": "state watch bench --from-revision {job.revision}",
     "follow": "state follow bench --after {job.cursor}",
     "follow-start": "state follow bench",
@@ -34,6 +36,7 @@ ETCDCTL = {
     "get": "get {key} --print-value-only",
     "lock": "lock bench -- true",
     "list": "get --prefix item-",
+    "delete-prefix": "del --prefix item-",
     "watch": "watch --prefix item- --rev {job.revision}",
     "follow": "watch --prefix item- --rev {job.revision}",
     "follow-start": "get --prefix item- --sort-by MODIFY",
@@ -111,6 +114,8 @@ async def call(it: Session, _task: int) -> None:
         it.run(it.values.new())
     elif work in ("get", "load"):
         expect(len(it.run().rstrip()), size)
+    elif work == "delete-prefix":
+        expect(int(re.sub(rb"\D", b"", it.run())), size)
     elif work == "lock":
         it.run()
     else:

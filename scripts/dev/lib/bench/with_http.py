@@ -92,6 +92,7 @@ def works(job: Job) -> dict[str, Callable[[Session, int], Awaitable[None]]]:
             "set-two": partial(_etcd_txn, ABSENT, "EQUAL"),
             "get": _etcd_get,
             "list": partial(_etcd_list, {}),
+            "delete-prefix": _etcd_delete_prefix,
             "follow": _etcd_watch,
             "follow-start": partial(_etcd_list, {"sort_order": "ASCEND", "sort_target": "MOD"}),
         }
@@ -102,6 +103,7 @@ def works(job: Job) -> dict[str, Callable[[Session, int], Awaitable[None]]]:
         "set-two": _set_two,
         "get": _get,
         "list": partial(_list, f"/v1/state/keys?{STATE}", ITEM),
+        "delete-prefix": _delete_prefix,
         "follow": partial(_follow, f"&after={job.cursor}"),
         "follow-start": partial(_follow, ""),
         "sources": partial(_list, "/v1/changesources?limit=1000", ITEM),
@@ -139,6 +141,11 @@ async def _list(path: str, mark: str, it: Session, _task: int) -> None:
     expect(count, it.job.size)
 
 
+async def _delete_prefix(it: Session, _task: int) -> None:
+    answer = it.ask("DELETE", f"/v1/state/keys?{STATE}&prefix={ITEM}")
+    expect(int(json.load(answer)["deleted"]), it.job.size)
+
+
 async def _follow(after: str, it: Session, _task: int) -> None:
     it.read_stream(it.ask("GET", f"/v1/state/follow?{STATE}{after}"), ITEM)
 
@@ -173,6 +180,10 @@ async def _etcd_get(it: Session, task: int) -> None:
 async def _etcd_list(order: dict[str, str], it: Session, _task: int) -> None:
     body = it.ask_etcd("kv/range", {**ETCD_RANGE, **order}).read()
     expect(body.count(ETCD_ITEM.encode()), it.job.size)
+
+
+async def _etcd_delete_prefix(it: Session, _task: int) -> None:
+    expect(int(json.load(it.ask_etcd("kv/deleterange", ETCD_RANGE))["deleted"]), it.job.size)
 
 
 async def _etcd_watch(it: Session, _task: int) -> None:

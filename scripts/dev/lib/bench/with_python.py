@@ -8,7 +8,7 @@ from functools import cached_property, partial
 from typing import Any, Callable
 
 import holdfast
-from bench.job import ABSENT, LIFETIME_SECONDS, OBJECT, VALUE_BYTES, Job, Values, expect, key
+from bench.job import ABSENT, ITEM, LIFETIME_SECONDS, OBJECT, VALUE_BYTES, Job, Values, expect, key
 from holdfast import aio, persistence, stm
 from holdfast.watch import StateFilter
 
@@ -97,6 +97,10 @@ async def _list(it: Session, _task: int) -> None:
     expect(sum(len(item.value) for item in items), it.job.size * VALUE_BYTES)
 
 
+async def _delete_prefix(it: Session, _task: int) -> None:
+    expect(await it.done(it.state.delete_prefix(it.object_id, ITEM)), it.job.size)
+
+
 async def _watch(it: Session, _task: int) -> None:
     opening = it.client.watch(StateFilter(it.object_id), from_revision=it.job.revision)
     watch, total = await it.done(opening), 0
@@ -175,6 +179,7 @@ WORKS: dict[str, Callable[[Session, int], Awaitable[None]]] = {
     "update": _update,
     "lock": _lock,
     "list": _list,
+    "delete-prefix": _delete_prefix,
     "watch": _watch,
     "follow": _follow,
     "follow-start": _follow,
