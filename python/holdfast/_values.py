@@ -1,9 +1,9 @@
-"""The size and the lifetime of a value. Programs count seconds, and the wire milliseconds."""
+"""Checks the arguments of writes of values. Programs count seconds, and the wire milliseconds."""
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from holdfast._engine import arguments
 from holdfast.errors import BadRequest, Reason
@@ -44,6 +44,29 @@ def expire_ms(expire: float | None) -> int:
         bounds = f"{EXPIRE_MIN} to {EXPIRE_MAX:,} seconds (ten years), or None for no lifetime"
         raise BadRequest(Reason.OUT_OF_BOUNDS, f"expire is {expire}; it must be {bounds}")
     return math.ceil(seconds * 1000)
+
+
+def replacing_ms(expire: float | Literal["keep"] | None) -> int:
+    """As :func:`expire_ms`, for a write that replaces the lifetime unless it is told to keep it."""
+    if expire == "keep":
+        return 0
+    if isinstance(expire, str):
+        raise arguments.wrong("expire", expire, 'a number of seconds, or "keep"')
+    return expire_ms(expire)
+
+
+def check_addend(number: int) -> None:
+    """Raises ``BadRequest`` for a number that does not fit into a request."""
+    if not -(2**63) <= number < 2**63:
+        raise BadRequest(Reason.OUT_OF_BOUNDS, f"number is {number}; it must have 64 bits at most")
+
+
+def check_prefix(prefix: str) -> None:
+    """Raises ``BadRequest`` for a prefix that would delete every value of an object."""
+    arguments.check("prefix", prefix, "str")
+    if not prefix:
+        message = "prefix is empty; to delete all values, remove the object"
+        raise BadRequest(Reason.NAME_EMPTY, message, {"field": "prefix"})
 
 
 def with_remaining(record: Record, read: GetStateResponse | StateItem) -> Record:

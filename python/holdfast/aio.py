@@ -11,7 +11,7 @@ import contextlib
 import inspect
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union, overload
+from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, Union, overload
 
 from holdfast import (
     changesources,
@@ -208,7 +208,9 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """See ``holdfast.client.JsonObject.get_item``."""
         return _json_object.item(key, await _started(self._core.get_item(key)))
 
-    async def set(self, key: str, value: Any, *, expire: float | None = None) -> Any:
+    async def set(
+        self, key: str, value: Any, *, expire: float | Literal["keep"] | None = None
+    ) -> Any:
         """See ``holdfast.client.JsonObject.set``."""
         return decode(key, await _started(self._core.set(key, encode(key, value), expire)), None)
 
@@ -235,6 +237,7 @@ class JsonObject(Facade[_json_object.NamedObject]):
 
     add = awaitable(_json_object.NamedObject.add)
     delete = awaitable(_json_object.NamedObject.delete)
+    delete_prefix = awaitable(_json_object.NamedObject.delete_prefix)
 
     async def _write(
         self, write: _json_object.Write, key: str, make: Callable[..., Any], expire: float | None
@@ -258,6 +261,7 @@ class State(_OnEventLoop, AsyncState):
     add = awaitable(state.State.add)
     append = awaitable(state.State.append)
     delete = awaitable(state.State.delete)
+    delete_prefix = awaitable(state.State.delete_prefix)
     commit = awaitable(state.State.commit)
     list_objects = awaitable(state.State.list_objects)
     list_objects_page = awaitable(state.State.list_objects_page)

@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import green, loop, scope, task, waiting
@@ -150,13 +150,14 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """Returns the value of a key with its revision and remaining time; None if it has none."""
         return _json_object.item(key, waiting.run(partial(self._core.get_item, key)))
 
-    def set(self, key: str, value: Any, *, expire: float | None = None) -> Any:
+    def set(self, key: str, value: Any, *, expire: float | Literal["keep"] | None = None) -> Any:
         """Overwrites a value, and returns the value that stands, as :meth:`get` would.
 
         That is another value only if a concurrent write has won; None if that was a deletion.
 
         ``expire`` is the value's lifetime in seconds, which replaces its old one. With None, the
-        value stays until it is deleted. Setting an equal value only renews the lifetime.
+        value stays until it is deleted, and with ``"keep"`` it keeps its lifetime, if it has one.
+        Setting an equal value only renews the lifetime.
         """
         return decode(
             key, waiting.run(partial(self._core.set, key, encode(key, value), expire)), None
@@ -200,6 +201,7 @@ class JsonObject(Facade[_json_object.NamedObject]):
 
     add = blocking(_json_object.NamedObject.add)
     delete = blocking(_json_object.NamedObject.delete)
+    delete_prefix = blocking(_json_object.NamedObject.delete_prefix)
 
     def _write(
         self, write: _json_object.Write, key: str, make: Callable[..., Any], expire: float | None
@@ -224,6 +226,7 @@ class State(Facade[state.State]):
     add = blocking(state.State.add)
     append = blocking(state.State.append)
     delete = blocking(state.State.delete)
+    delete_prefix = blocking(state.State.delete_prefix)
     commit = blocking(state.State.commit)
     list_objects = blocking(state.State.list_objects)
     list_objects_page = blocking(state.State.list_objects_page)

@@ -1,4 +1,4 @@
-"""A commit: several values of one namespace are compared, written and deleted in one step.
+"""A commit: several values of one namespace are compared and changed in one step.
 
 ``state.commit`` takes a list of :class:`Step`, and returns :class:`Committed`.
 """
@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from holdfast import _json_text, _values
 from holdfast._engine import arguments
@@ -21,7 +21,7 @@ COMMIT_BYTES_MAX = 8 << 20
 
 
 class Step:
-    """One step of a commit, made by :meth:`expect`, :meth:`put` or :meth:`delete`.
+    """One step of a commit, made by :meth:`expect`, :meth:`put`, :meth:`add` or :meth:`delete`.
 
     A step names its object as ``(name, class_name)``, as ``state.object`` does. Making a step makes
     no call, and raises ``TypeError`` for an argument of a wrong type.
@@ -43,7 +43,12 @@ class Step:
 
     @classmethod
     def put(
-        cls, object_name: tuple[str, str], key: str, value: Any, *, expire: float | None = None
+        cls,
+        object_name: tuple[str, str],
+        key: str,
+        value: Any,
+        *,
+        expire: float | Literal["keep"] | None = None,
     ) -> Step:
         """Writes a value as JSON, and creates the object if it does not exist.
 
@@ -57,13 +62,36 @@ class Step:
 
     @classmethod
     def put_bytes(
-        cls, object_name: tuple[str, str], key: str, value: bytes, *, expire: float | None = None
+        cls,
+        object_name: tuple[str, str],
+        key: str,
+        value: bytes,
+        *,
+        expire: float | Literal["keep"] | None = None,
     ) -> Step:
         """As :meth:`put`, but writes the bytes as they are."""
         if not isinstance(value, bytes):
             raise arguments.wrong("the value", value, "bytes")
         _values.check_size(value)
-        return cls(object_name, key, put=value, expire_ms=_values.expire_ms(expire))
+        if expire == "keep":
+            return cls(object_name, key, put_keeping_lifetime=value)
+        return cls(object_name, key, put=value, expire_ms=_values.replacing_ms(expire))
+
+    @classmethod
+    def add(
+        cls, object_name: tuple[str, str], key: str, number: int = 1, *, expire: float | None = None
+    ) -> Step:
+        """Adds to a whole number as ``State.add`` does; :attr:`Committed.sums` has the sum.
+
+        It creates the object if it does not exist. The value keeps its lifetime, and ``expire``
+        applies only if this step creates the value.
+
+        Raises:
+            BadRequest: ``number`` has more than 64 bits, or ``expire`` is out of bounds.
+        """
+        arguments.check("number", number, "int")
+        _values.check_addend(number)
+        return cls(object_name, key, add=number, expire_ms=_values.expire_ms(expire))
 
     @classmethod
     def delete(cls, object_name: tuple[str, str], key: str) -> Step:
@@ -72,7 +100,7 @@ class Step:
 
     def __repr__(self) -> str:
         step = self._step
-        kind = (step.WhichOneof("step") or "").removesuffix("_revision")
+        kind = (step.WhichOneof("step") or "").partition("_")[0]
         return f"<step: {kind} {step.name!r} of {(step.object_name, step.class_name)!r}>"
 
 
@@ -99,8 +127,22 @@ class Committed:
     failed: list[FailedExpectation]
     """The expectations that did not hold, in the order of the steps."""
 
+    @property
+    def sums(self) -> list[int]:
+        """The new number of each add, in the order of the steps; empty unless committed."""
+        return list(vars(self).get("sums", ()))
+
     def __bool__(self) -> bool:
         return self.committed
+
+
+def from_wire(done: state_pb2.CommitStateResponse) -> Committed:
+    """The result in a response. The sums are no field, because programs rely on the fields."""
+    failed = [FailedExpectation(one.nth, one.mod_revision) for one in done.failed]
+    committed = Committed(done.committed, done.header.revision, failed)
+    if done.sums:
+        vars(committed)["sums"] = list(done.sums)
+    return committed
 
 
 def steps_to_wire(steps: Sequence[Step]) -> list[state_pb2.StateStep]:
@@ -112,7 +154,8 @@ def steps_to_wire(steps: Sequence[Step]) -> list[state_pb2.StateStep]:
             raise arguments.wrong(f"step {nth}", step, "a holdfast.commit.Step")
     wire = [step._step for step in steps]
     size = sum(
-        len(step.put) + len(f"{step.object_name}{step.class_name}{step.name}".encode())
+        len(step.put or step.put_keeping_lifetime)
+        + len(f"{step.object_name}{step.class_name}{step.name}".encode())
         for step in wire
     )
     if size > COMMIT_BYTES_MAX:

@@ -202,7 +202,8 @@ class OutcomeUnknown(_Unreached):
 class Refused(HoldfastError):
     """The cluster refused the call: it was definitely not applied.
 
-    The same call will be refused again.
+    The same call will be refused again. Only ``delete_prefix``, which is not atomic, may have
+    applied a part; ``applied`` then says so.
     """
 
     reason: str

@@ -10,13 +10,12 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from holdfast import _values, exclusive, transfer
-from holdfast._engine import arguments, fences, jitter, paging, task
+from holdfast import _values, commit, exclusive, transfer
+from holdfast._engine import arguments, fences, jitter, level, paging, task
 from holdfast._wire import calls, common_pb2, state_pb2
-from holdfast.commit import Committed, FailedExpectation, Step, steps_to_wire
-from holdfast.errors import BadRequest, Header, NotApplied, NotFound, Reason
+from holdfast.errors import Applied, Header, NotApplied, NotFound, OutcomeUnknown, Reason, Refused
 from holdfast.follow import Follower
 
 if TYPE_CHECKING:
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from holdfast._engine.context import Context
     from holdfast._engine.fences import Explicit
     from holdfast.changesources import AnyFence
+    from holdfast.commit import Committed, Step
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
@@ -154,8 +154,8 @@ class State:
     look the ids up by name again.
 
     ``expire`` gives a value a *lifetime*, of 1 second to ten years, after which the cluster deletes
-    it. Until all nodes run a release that has them, lifetimes, commits and conditional deletes are
-    refused as ``UPGRADE_PENDING``, and so is a list with a prefix at an older node.
+    it. Below feature level 8, :meth:`delete_prefix` is refused as ``UPGRADE_PENDING``, and so is a
+    commit that adds, or keeps a lifetime.
     """
 
     _keeps_lifetime = False
@@ -264,7 +264,7 @@ class State:
         value: bytes,
         *,
         if_revision: int | None = None,
-        expire: float | None = None,
+        expire: float | Literal["keep"] | None = None,
         fence: AnyFence | None = None,
     ) -> Written:
         """Overwrites a value, unless a concurrent write of another session was applied first.
@@ -278,7 +278,8 @@ class State:
             if_revision: write only if the key has this ``mod_revision``; 0 means that the key must
                 not exist.
             expire: the value's lifetime in seconds, which replaces its old one. With None, the
-                value stays until it is deleted. Setting an equal value only renews the lifetime.
+                value stays until it is deleted, and with ``"keep"`` it keeps its lifetime, if it
+                has one. Setting an equal value only renews the lifetime.
             fence: write only while this claim, or this lock, is held.
 
         Raises:
@@ -293,8 +294,8 @@ class State:
             name=name,
             value=value,
             if_revision=if_revision,
-            expire_ms=_values.expire_ms(expire),
-            keep_lifetime=self._keeps_lifetime,
+            expire_ms=_values.replacing_ms(expire),
+            keep_lifetime=self._keeps_lifetime or expire == "keep",
         )
         done = await self._write(calls.SET_STATE, request, fence)
         has_other = not done.written and done.found
@@ -350,9 +351,12 @@ class State:
                 expire_ms=_values.expire_ms(expire),
             )
             done = await self._write(calls.CREATE_STATE, request, fence)
-            # A large winner that expires before the node reads it is reported as empty. Only a
-            # second loss to the same revision shows that the value is really empty.
-            if done.created or done.value or done.mod_revision == lost_to:
+            if done.header.level >= level.GONE_WINNERS:
+                if not done.is_gone:
+                    break
+            # An older node reports a large winner that has gone as empty. Only a second loss to the
+            # same revision shows that the value is really empty.
+            elif done.created or done.value or done.mod_revision == lost_to:
                 break
             lost_to = done.mod_revision
         stands = value if done.created else done.value
@@ -493,10 +497,7 @@ class State:
             BadRequest: ``number`` has more than 64 bits.
             StaleFence: the claim in the fence has ended.
         """
-        if not -(2**63) <= number < 2**63:
-            raise BadRequest(
-                Reason.OUT_OF_BOUNDS, f"number is {number}; it must have 64 bits at most"
-            )
+        _values.check_addend(number)
         return (await self._edit(object_id, name, expire, fence, add=number)).sum
 
     async def append(
@@ -546,34 +547,73 @@ class State:
         )
         return (await self._write(calls.DELETE_STATE, request, fence)).deleted
 
+    async def delete_prefix(
+        self, object_id: int, prefix: str, *, fence: AnyFence | None = None
+    ) -> int:
+        """Deletes the values whose keys begin with a prefix; returns their number.
+
+        It spares a key that gets a new value after the call has begun, but not one whose lifetime
+        is only renewed. It works at a full quota.
+
+        The delete is not atomic: it takes a write for about 2,000 values, and each write has the
+        fences and its own deadline. If it fails after it has deleted values, ``applied`` of the
+        error is ``UNKNOWN``, and a refusal has their number in ``fields["deleted"]``.
+
+        Raises:
+            BadRequest: the prefix is empty or too long.
+            NotFound: the object does not exist.
+            StaleFence: the claim or the lock has ended.
+        """
+        _values.check_prefix(prefix)
+        view, deleted, up_to_revision, after_name = self, 0, 0, ""
+        while True:
+            request = state_pb2.DeleteStatePrefixRequest(
+                namespace=self._context.namespace,
+                object_id=object_id,
+                prefix=prefix,
+                up_to_revision=up_to_revision,
+                after_name=after_name,
+            )
+            try:
+                done = await view._write(calls.DELETE_STATE_PREFIX, request, fence)
+            except (NotApplied, Refused) as error:
+                if deleted:
+                    raise _after_deletes(error, deleted) from None
+                raise
+            deleted += done.deleted
+            if not done.more:
+                return deleted
+            view = State(self._context.of(done.header.cluster_id), self._fence)
+            up_to_revision, after_name = done.up_to_revision, done.after_name
+
     async def commit(self, steps: Sequence[Step], *, fence: AnyFence | None = None) -> Committed:
-        """Compares, writes and deletes values of several objects at one revision, or does nothing.
+        """Compares and changes values of several objects at one revision, or does nothing.
 
         All expectations are compared with the state before the commit. If one fails, the result
-        says so. A key may be expected once, and written or deleted once.
+        is false. A key may be expected once, and written, added to or deleted once.
 
         Args:
-            steps: up to 256 :class:`~holdfast.commit.Step`, with 8 MiB of names, keys and values.
+            steps: up to 256 :class:`~holdfast.commit.Step`, with 8 MiB of names, keys and values,
+                and with up to 8 adds.
             fence: write only while this claim, or this lock, is held.
 
         Raises:
             BadRequest: a name is empty or too long, or a key is expected twice or written twice.
             LimitReached: the commit is too large.
             OtherCluster: an expected revision is of a cluster that was replaced. Read again.
+            Refused: an add has failed as :meth:`add` would; ``fields["nth"]`` is its step's index.
             StaleFence: the claim or the lock has ended.
         """
         request = state_pb2.CommitStateRequest(
             namespace=self._context.namespace,
-            steps=steps_to_wire(steps),
+            steps=commit.steps_to_wire(steps),
         )
         view = self
         if revisions := [step.expect_revision for step in request.steps if step.expect_revision]:
             # A commit has no id that would tie it to the cluster of these revisions.
             self._context.engine.runtime.pool.check_revisions(revisions)
             view = self.for_kept_ids()
-        done = await view._write(calls.COMMIT_STATE, request, fence)
-        failed = [FailedExpectation(one.nth, one.mod_revision) for one in done.failed]
-        return Committed(done.committed, done.header.revision, failed)
+        return commit.from_wire(await view._write(calls.COMMIT_STATE, request, fence))
 
     async def list_objects(self) -> list[Object]:
         """Lists all objects of the namespace by id.
@@ -699,6 +739,16 @@ class State:
             class_name=class_name,
             only_existing=only_existing,
         )
+
+
+def _after_deletes(error: NotApplied | Refused, deleted: int) -> OutcomeUnknown | Refused:
+    """The error of a delete by prefix whose earlier writes were applied."""
+    before = f"after {deleted:,} values were deleted"
+    if isinstance(error, NotApplied):
+        return OutcomeUnknown(f"{error.summary}, {before}", error.attempts, error.header)
+    error.applied, error.message = Applied.UNKNOWN, f"{before}: {error.message}"
+    error.fields = {**error.fields, "deleted": str(deleted)}
+    return error
 
 
 def _objects(rows: Sequence[state_pb2.ObjectItem]) -> list[Object]:

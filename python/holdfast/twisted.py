@@ -16,7 +16,7 @@ import inspect
 from collections import deque
 from concurrent.futures import Future
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union, overload
+from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, Union, overload
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -273,7 +273,9 @@ class JsonObject(Facade[_json_object.NamedObject]):
         """See ``holdfast.client.JsonObject.get_item``."""
         return _begun(lambda: self._core.get_item(key)).addCallback(partial(_json_object.item, key))
 
-    def set(self, key: str, value: Any, *, expire: float | None = None) -> Deferred[Any]:
+    def set(
+        self, key: str, value: Any, *, expire: float | Literal["keep"] | None = None
+    ) -> Deferred[Any]:
         """See ``holdfast.client.JsonObject.set``."""
         return _decoded(key, lambda: self._core.set(key, encode(key, value), expire), None)
 
@@ -303,6 +305,7 @@ class JsonObject(Facade[_json_object.NamedObject]):
 
     add = deferred(_json_object.NamedObject.add)
     delete = deferred(_json_object.NamedObject.delete)
+    delete_prefix = deferred(_json_object.NamedObject.delete_prefix)
 
 
 def _begun(make: task.Make[T]) -> Deferred[T]:
@@ -330,6 +333,7 @@ class State(_OnReactor, AsyncState):
     add = deferred(state.State.add)
     append = deferred(state.State.append)
     delete = deferred(state.State.delete)
+    delete_prefix = deferred(state.State.delete_prefix)
     commit = deferred(state.State.commit)
     list_objects = deferred(state.State.list_objects)
     list_objects_page = deferred(state.State.list_objects_page)

@@ -25,6 +25,12 @@ KNOWN = 8
 """The highest level that the client uses."""
 FENCE_NAMESPACES = 8
 """A fence can name its namespace."""
+ADDS = 8
+"""A step of a commit can add, and can keep a lifetime."""
+PREFIX_DELETES = 8
+"""Values can be deleted by prefix."""
+GONE_WINNERS = 8
+"""A node that supports this level tells a create that the value which it lost to is gone."""
 _PLAIN_METHODS = 8
 """The plain methods take all fields. Below it, they refuse those that have a twin in ``Strict``."""
 
@@ -49,6 +55,12 @@ _STRICT_FIELDS: dict[type, Callable[[Any], object]] = {
 
 def needed(request: Any) -> int:
     """The level that a request needs; 0 if every supported cluster can serve it."""
+    if isinstance(request, calls.DELETE_STATE_PREFIX.request):
+        return PREFIX_DELETES
+    if isinstance(request, calls.COMMIT_STATE.request) and any(
+        step.WhichOneof("step") in ("add", "put_keeping_lifetime") for step in request.steps
+    ):
+        return ADDS
     fences = [*getattr(request, "fences", ()), getattr(request, "fence", None)]
     return FENCE_NAMESPACES if any(getattr(fence, "namespace", "") for fence in fences) else 0
 

@@ -10,12 +10,12 @@ Invariants:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
 from holdfast import _values
 from holdfast._engine import arguments
 from holdfast._json_text import decode
-from holdfast.errors import Reason, Refused
+from holdfast.errors import Applied, Reason, Refused
 from holdfast.state import JsonItem
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _OUTDATED = (Reason.UNKNOWN_OBJECT, Reason.OTHER_CLUSTER)
-"""The refusals of an id that no longer names the object. Such a call has changed nothing."""
+"""The refusals of an id that no longer names the object."""
 _ROUNDS_MAX = 4
 """Most attempts of a call. Each further one means that the object was removed yet again."""
 
@@ -60,12 +60,15 @@ class NamedObject:
     async def get_item(self, key: str) -> Value | None:
         return await self._call(key, lambda view, id_: view.get(id_, key), creates=False)
 
-    async def set(self, key: str, value: bytes, expire: float | None) -> bytes | None:
+    async def set(
+        self, key: str, value: bytes, expire: float | Literal["keep"] | None
+    ) -> bytes | None:
         async def set_(view: State, id_: int) -> bytes | None:
             done = await view.set(id_, key, value, expire=expire)
             return value if done.written else done.value
 
-        return await self._write(key, set_, expire)
+        _values.replacing_ms(expire)  # A bad lifetime creates no object.
+        return await self._call(key, set_, creates=True)
 
     async def create(self, key: str, value: bytes, expire: float | None) -> bool:
         done = await self._write(
@@ -132,6 +135,20 @@ class NamedObject:
 
         return bool(await self._call(key, delete_, creates=False))
 
+    async def delete_prefix(self, prefix: str) -> int:
+        """Deletes the values whose keys begin with a prefix; returns their number.
+
+        The delete is not atomic; see ``State.delete_prefix``.
+
+        Raises:
+            BadRequest: the prefix is empty or too long.
+        """
+        _values.check_prefix(prefix)
+        deleting = self._call(
+            prefix, lambda view, id_: view.delete_prefix(id_, prefix), creates=False
+        )
+        return await deleting or 0
+
     async def _write(
         self, key: str, operation: Callable[[State, int], Awaitable[T]], expire: float | None
     ) -> T:
@@ -151,7 +168,8 @@ class NamedObject:
                 return None if known is None else await operation(*known)
             except Refused as error:
                 rounds += 1
-                if error.reason not in _OUTDATED or rounds == _ROUNDS_MAX:
+                is_outdated = error.reason in _OUTDATED and error.applied == Applied.NO
+                if not is_outdated or rounds == _ROUNDS_MAX:
                     raise
                 self._known = None
 

@@ -248,7 +248,9 @@ class StateConnector:
             )
             return self._calls.write(calls.CREATE_STATE, request, remote.cluster)
 
-        return await self._with_remote_id(found, create)
+        while (answer := await self._with_remote_id(found, create)).is_gone:
+            pass  # The value that it has lost to was deleted at once.
+        return answer
 
     def _find_object(self, objectid: int) -> Deferred[NamedObject | None]:
         found: Deferred[NamedObject | None] = self.db.pool.do(self._thd_find_object, objectid)

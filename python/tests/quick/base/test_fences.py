@@ -39,6 +39,7 @@ VALUES = {
     "add": lambda state, o, key: state.add(o, key),
     "append": lambda state, o, key: state.append(o, key, b"2"),
     "delete": lambda state, o, key: state.delete(o, key),
+    "delete_prefix": lambda state, o, key: state.delete_prefix(o, key),
     "import_rows": lambda state, o, key: state.import_rows([ValueRow(o, key + "+", b"2")]),
     "commit": lambda state, _, key: state.commit([Step.put(("a", "A"), key, 2)]),
 }

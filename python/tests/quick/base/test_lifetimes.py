@@ -38,6 +38,7 @@ KEEPING = {
     "equal update": lambda it, o, **given: it.update(o, "key", lambda _: b"1", **given),
     "add": lambda it, o, **given: it.add(o, "key", **given),
     "append": lambda it, o, **given: it.append(o, "key", b"2", **given),
+    "step add": lambda it, _, **given: it.commit([Step.add(A, "key", **given)]),
     "JSON create": lambda it, _, **given: it.object(*A).create("key", 2, **given),
     "JSON atomic_create": lambda it, _, **given: it.object(*A).atomic_create("key", int, **given),
     "JSON update": lambda it, _, **given: it.object(*A).update("key", str, 0, **given),
@@ -62,6 +63,18 @@ async def test_each_write_replaces_or_keeps_the_lifetime(own, client, object_id)
             expected = given if before == "absent" or name in REPLACING else before
             found = client.state.get(object_id, "key")
             assert hours(found.remaining) == hours(expected), (name, before, given)
+
+
+@in_flavours()
+async def test_a_set_or_a_put_keeps_the_lifetime_on_request(own, client, object_id):
+    for name, write in REPLACING.items():
+        client.state.delete(object_id, "key")
+        await got(write(own.state, object_id, expire="keep"))
+        assert client.state.get(object_id, "key").remaining is None, name
+        client.state.set(object_id, "key", b"0", expire=HOUR)
+        await got(write(own.state, object_id, expire="keep"))
+        found = client.state.get(object_id, "key")
+        assert (found.value != b"0", hours(found.remaining)) == (True, 1), name
 
 
 @in_flavours()
@@ -94,14 +107,17 @@ def test_an_expired_value_is_deleted_and_can_be_created_again(client, object_id)
 
 
 # guarantee: create-once
+@pytest.mark.parametrize(
+    "gone", [{"header": {"level": 8}, "is_gone": True}, {}], ids=["told", "empty"]
+)
 def test_a_create_goes_on_if_its_winner_went_before_the_node_read_it(
-    client, object_id, monkeypatch
+    client, object_id, monkeypatch, gone
 ):
     runtime = client.engine.runtime
 
     async def lose_once(*_):
         monkeypatch.undo()
-        return CreateStateResponse(created=False, value=b"", mod_revision=1)
+        return CreateStateResponse(created=False, mod_revision=1, **gone)
 
     monkeypatch.setattr(runtime, "write", lose_once)
     first, second = (client.state.create(object_id, "key", value) for value in (b"", b"2"))
