@@ -7,6 +7,7 @@ import itertools
 import math
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import time
 
 import pytest
 
+from holdfast.transfer import ValueRow
 from tests.support.checkout import ROOT, binary
 from tests.support.cluster import isolated, run_cluster, wait_until
 from tests.support.guide import Guide, blocks
@@ -27,6 +29,7 @@ BACKLOG = 20
 
 
 def test_all_blocks_of_the_guide_run(guide: Guide) -> None:
+    shutil.copy(ROOT / "python/examples/jobs.py", guide.directory)
     for block in blocks(PAGE):
         guide.run(block)
 
@@ -113,6 +116,26 @@ def test_a_consumer_has_each_effect_once_across_a_restore(tmp_path, command):
         cluster.restore(tmp_path / "idle")
         assert consume() == 23
         assert consume(32) == 55
+
+
+# guarantee: state-commits, follow
+def test_a_consumer_takes_a_batch_of_any_size_once(tmp_path, command):
+    amounts = {f"id-{nth}": nth for nth in range(1, 401)}
+    with run_cluster(1) as cluster, cluster.client() as client:
+        orders, tally = (
+            client.state.get_object_id("orders", "cli"),
+            client.state.object("tally", "cli"),
+        )
+        client.state.import_rows([ValueRow(orders, key, b"%d" % it) for key, it in amounts.items()])
+        # A consumer has died after the batch's first part.
+        handled = sorted(amounts)[:100]
+        tally.set("last", [client.state.get(orders, "id-1").mod_revision, handled[-1]])
+        tally.set("total", sum(map(amounts.get, handled)))
+        with killed_afterwards(command, tmp_path, environment_of(cluster)):
+            wait_until(lambda: tally.get("cursor", None), "the batch is consumed")
+        assert tally.get("total") == sum(amounts.values())
+        receipts = client.state.list_state(client.state.get_object_id("receipts", "cli"))
+        assert [item.name for item in receipts] == sorted(amounts)[100:]
 
 
 # guarantee: state-commits, follow
