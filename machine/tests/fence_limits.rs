@@ -6,7 +6,9 @@ use std::assert_matches;
 use holdfast_machine::fences::{self, Fence, Write};
 use holdfast_machine::limits::{FENCES_MAX, LOST_GRANTS_MAX, NAME_BYTES_MAX};
 use holdfast_machine::locks::{self, LOCKS_PER_LEASE_MAX, Slots};
-use holdfast_machine::{Command, Field, Refusal, Reply, Request, level, masters, stm};
+use holdfast_machine::{
+    Command, Field, Refusal, Reply, Request, changesources, level, masters, stm,
+};
 
 use crate::support::{Cluster, NAMESPACE};
 
@@ -68,6 +70,29 @@ fn a_write_has_64_fences_at_most() {
     let close = masters::Command::CloseLease { namespace: NAMESPACE.to_owned(), lease };
     cluster.run(Command::Masters(close)).expect("the lease lives");
     assert_matches!(cluster.run(most.command), Err(Refusal::GrantEnded { nth: 0, .. }));
+}
+
+#[test]
+fn a_fence_of_another_namespace_needs_its_level_and_a_valid_name() {
+    let request = |bytes| {
+        let claim = changesources::Fence { changesource: i64::MAX, token: u64::MAX };
+        let fence = Fence::ClaimIn { namespace: "n".repeat(bytes), claim };
+        Request {
+            origin: None,
+            command: under(&vec![fence; FENCES_MAX.try_into().expect("it is small")]),
+        }
+    };
+    let longest = request(NAME_BYTES_MAX);
+    assert_eq!(longest.level(), level::FENCE_NAMESPACES);
+    assert!(longest.encode().expect("it fits").len() <= longest.encoded_len_hint());
+    let mut cluster = at_the_newest_level();
+    let mut run = |bytes| cluster.run(request(bytes).command);
+    assert_matches!(run(NAME_BYTES_MAX), Err(Refusal::ClaimEnded { nth: 0, .. }));
+    assert_matches!(
+        run(NAME_BYTES_MAX + 1),
+        Err(Refusal::NameTooLong { field: Field::Namespace, .. })
+    );
+    assert_matches!(run(0), Err(Refusal::NameEmpty { field: Field::Namespace }));
 }
 
 #[test]

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::import;
 use crate::base::fault::{Fault, Stop};
-use crate::base::level;
 use crate::base::operation::{Context, Operation};
 use crate::base::refusal::Refusal;
 use crate::base::table::{Txn, View};
@@ -66,7 +65,8 @@ macro_rules! writes {
             }
 
             fn level(&self) -> u32 {
-                level::FENCE_LISTS.max(match &self.write { $(Write::$name(it) => it.level(),)* })
+                let write = match &self.write { $(Write::$name(it) => it.level(),)* };
+                fence::level(&self.fences).max(write)
             }
 
             fn needs_session(&self) -> bool {

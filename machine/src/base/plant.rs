@@ -66,6 +66,8 @@ pub enum Plant {
     CommitWaitIgnored,
     /// Only the last of a write's fences is checked.
     OuterFencesSkipped,
+    /// The fences of other namespaces are not checked.
+    ForeignFencesSkipped,
     /// The wait for a commit starts again only when no entry waits, so steady writes on slow disks raise a false alarm.
     CommitWaitAddsUp,
     /// Entries wait for a new connection, although the connection for small calls works.

@@ -15,7 +15,15 @@ pub(super) fn commands() -> super::commands::Frozen {
     let removal = removal::Command { namespace: namespace(), target };
     let import = import::Command { namespace: namespace(), rows: vec![] };
     let remove = objects::Command::Remove { namespace: namespace(), ids: vec![5] };
+    let foreign = vec![
+        Fence::ClaimIn {
+            namespace: "m".to_owned(),
+            claim: changesources::Fence { changesource: 6, token: 7 },
+        },
+        Fence::LockIn { namespace: "m".to_owned(), name: "l".to_owned(), token: 300 },
+    ];
     vec![
+        (under(foreign, Write::Stm(commit.clone())), "110202016d0c0703016d016cfb2c0101016e0000"),
         (under(vec![claim, lock], Write::State(delete)), "1102000c0701016cfb2c010003016e0c016b00"),
         (under(vec![], Write::Stm(commit)), "110001016e0000"),
         (under(vec![], Write::Removal(removal)), "110002016e000c01"),

@@ -1,4 +1,5 @@
 //! Parses the option `fences="1/5 deploy/7"`, which lists claims as `SOURCE/TOKEN` and locks as `NAME/TOKEN`.
+//! A fence of another namespace begins with `NAMESPACE/`.
 
 use holdfast_machine::fences::{self, Fence, Write};
 use holdfast_machine::{Command, changesources};
@@ -22,11 +23,17 @@ pub(super) fn around(list: &str, command: Command) -> Result<Command> {
 
 pub(super) fn parse(list: &str) -> Result<Vec<Fence>> {
     let fence = |word: &str| {
-        let (name, token) = word.split_once('/').ok_or("a fence is NAME/TOKEN")?;
+        let (name, token) = word.rsplit_once('/').ok_or("a fence is NAME/TOKEN")?;
         let token = token.parse()?;
-        Ok(match name.parse() {
-            Ok(changesource) => Fence::Claim(changesources::Fence { changesource, token }),
-            Err(_) => Fence::Lock { name: name.to_owned(), token },
+        let (namespace, name) = name
+            .split_once('/')
+            .map_or((None, name), |(namespace, name)| (Some(namespace.to_owned()), name));
+        let claim = name.parse().map(|changesource| changesources::Fence { changesource, token });
+        Ok(match (namespace, claim) {
+            (None, Ok(claim)) => Fence::Claim(claim),
+            (None, Err(_)) => Fence::Lock { name: name.to_owned(), token },
+            (Some(namespace), Ok(claim)) => Fence::ClaimIn { namespace, claim },
+            (Some(namespace), Err(_)) => Fence::LockIn { namespace, name: name.to_owned(), token },
         })
     };
     list.split(' ').map(fence).collect()

@@ -1,7 +1,8 @@
 //! Puts the fences of a request around its write.
 
 use holdfast_machine::fences::{self, Fence, Write};
-use holdfast_machine::{Command, changesources};
+use holdfast_machine::limits::NAME_BYTES_MAX;
+use holdfast_machine::{Command, Refusal, changesources};
 use holdfast_proto::v1;
 use tonic::Status;
 
@@ -14,7 +15,10 @@ pub(crate) fn command(
     listed: Vec<v1::Fence>,
     write: Write,
 ) -> Result<Command, Status> {
-    let fences = listed.into_iter().chain(single).map(|fence| from_wire(node, fence));
+    let fences = (0..).zip(listed.into_iter().chain(single)).map(|(nth, fence)| {
+        check_cluster(node, nth, &fence)?;
+        from_wire(node, fence)
+    });
     let fences = fences.collect::<Result<Vec<_>, _>>()?;
     Ok(match fences.is_empty() {
         true => write.into(),
@@ -22,13 +26,36 @@ pub(crate) fn command(
     })
 }
 
-pub(crate) fn from_wire(node: &Node, fence: v1::Fence) -> Result<Fence, Status> {
-    let v1::Fence { changesource_id: changesource, token, lock: name, .. } = fence;
-    match (changesource, name.is_empty()) {
-        (_, true) => Ok(Fence::Claim(changesources::Fence { changesource, token })),
-        (0, false) => Ok(Fence::Lock { name, token }),
-        (_, false) => {
-            Err(node.bad_request("fence names a lock and a change source; name only one of them"))
-        }
+/// Refuses the fence of another cluster, unless this one continues a state that had the grant. The log would take an
+/// unknown grant of a lock as released, and a stale job would then write without it.
+fn check_cluster(node: &Node, nth: u64, fence: &v1::Fence) -> Result<(), Status> {
+    let &v1::Fence { changesource_id: changesource, token, ref lock, ref cluster_id, .. } = fence;
+    // A name that is too long gets the usual refusal, which does not repeat it.
+    if cluster_id.is_empty()
+        || lock.len() > NAME_BYTES_MAX
+        || *cluster_id == node.peers.own().cluster_id
+        || node.checked(node.applied.state().continues(cluster_id, token))?
+    {
+        return Ok(());
     }
+    Err(node.refused_now(&match lock.is_empty() {
+        true => Refusal::ClaimEnded { nth, changesource, token },
+        false => Refusal::GrantEnded { nth, lock: lock.clone(), token, lost: true },
+    }))
+}
+
+fn from_wire(node: &Node, fence: v1::Fence) -> Result<Fence, Status> {
+    let v1::Fence { changesource_id: changesource, token, lock: name, namespace, .. } = fence;
+    if changesource != 0 && !name.is_empty() {
+        return Err(
+            node.bad_request("fence names a lock and a change source; name only one of them")
+        );
+    }
+    let claim = changesources::Fence { changesource, token };
+    Ok(match (name.is_empty(), namespace.is_empty()) {
+        (true, true) => Fence::Claim(claim),
+        (true, false) => Fence::ClaimIn { namespace, claim },
+        (false, true) => Fence::Lock { name, token },
+        (false, false) => Fence::LockIn { namespace, name, token },
+    })
 }

@@ -1,11 +1,11 @@
 //! Clients that run under a claim and two locks, and write under lists of their fences. They end those grants one by
-//! one, or stall until the lease has expired, and write anyway.
+//! one, or stall until the lease has expired, and write anyway. Some of the writes go to another namespace.
 
 use std::time::Duration;
 
 use holdfast_machine::fences::{self, Fence, Write};
 use holdfast_machine::locks::{self, Slots};
-use holdfast_machine::{Command, Reply, changesources, masters, values};
+use holdfast_machine::{Command, Reply, changesources, masters, stm, values};
 use holdfast_node::sim;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
@@ -26,7 +26,11 @@ async fn work(client: &mut Client) -> Option<()> {
     for _ in 0..4 {
         fences.shuffle(&mut client.random);
         let listed = fences[..client.random.random_range(1..=fences.len())].to_vec();
-        let _ = client.write(write(client, listed)).await?;
+        let command = match client.random.random() {
+            true => write(client, listed),
+            false => write_elsewhere(client, listed),
+        };
+        let _ = client.write(command).await?;
         match client.random.random_range(0..10) {
             0 => sim::sleep(TTL * 2).await,
             1..5 => _ = client.write(release(&fences[0])).await?,
@@ -75,10 +79,11 @@ async fn take(client: &mut Client) -> Option<(u64, Vec<Fence>)> {
 fn release(fence: &Fence) -> Command {
     let namespace = NAMESPACE.to_owned();
     match fence.clone() {
-        Fence::Lock { name, token } => {
+        Fence::Lock { name, token } | Fence::LockIn { name, token, .. } => {
             Command::Locks(locks::Command::Release { namespace, name, token })
         }
-        Fence::Claim(changesources::Fence { changesource, token }) => {
+        Fence::Claim(claim) | Fence::ClaimIn { claim, .. } => {
+            let changesources::Fence { changesource, token } = claim;
             Command::ChangeSources(changesources::Command::Release {
                 namespace,
                 changesource,
@@ -99,4 +104,20 @@ fn write(client: &Client, fences: Vec<Fence>) -> Command {
         noted_revision: None,
     });
     Command::Fences(fences::Command { fences, write })
+}
+
+fn write_elsewhere(client: &Client, fences: Vec<Fence>) -> Command {
+    let namespace = || NAMESPACE.to_owned();
+    let foreign = |fence| match fence {
+        Fence::Claim(claim) => Fence::ClaimIn { namespace: namespace(), claim },
+        Fence::Lock { name, token } => Fence::LockIn { namespace: namespace(), name, token },
+        Fence::ClaimIn { .. } | Fence::LockIn { .. } => fence,
+    };
+    let (key, value) = (b"nested".as_slice().into(), client.unique().into_bytes().into());
+    let write = Write::Stm(stm::Command {
+        namespace: "nested".to_owned(),
+        comparisons: Vec::new(),
+        writes: vec![stm::Write::Put { key, codec: stm::Codec::Json, value }],
+    });
+    Command::Fences(fences::Command { fences: fences.into_iter().map(foreign).collect(), write })
 }

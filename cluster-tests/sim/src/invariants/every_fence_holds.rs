@@ -1,10 +1,10 @@
-//! A write under a list of fences takes effect only while every one of those grants holds.
+//! A write under a list of fences takes effect only while every one of those grants holds, in whichever namespace.
 // guarantee: fenced-writes, fenced-locks
 
 use std::collections::BTreeMap;
 
 use holdfast_machine::fences::{self, Fence};
-use holdfast_machine::{Command, Event, Reply, changesources, locks, values};
+use holdfast_machine::{Command, Event, Reply, changesources, locks, stm, values};
 
 use crate::History;
 
@@ -33,14 +33,25 @@ pub(super) fn check(history: &History) -> Vec<String> {
         }
     }
     let mut broken = Vec::new();
-    for (call, reply, _) in history.replies() {
+    for (call, reply, revision) in history.replies() {
         let Command::Fences(command) = &call.command else { continue };
-        let Reply::Fences(fences::Reply::State(reply)) = reply else { continue };
-        let &values::Reply::Written { written: true, mod_revision, .. } = reply else { continue };
+        let mod_revision = match *reply {
+            Reply::Fences(fences::Reply::State(values::Reply::Written {
+                written: true,
+                mod_revision,
+                ..
+            })) => mod_revision,
+            Reply::Fences(fences::Reply::Stm(stm::Reply::Committed)) => revision,
+            _ => continue,
+        };
         for fence in &command.fences {
             let (right, token) = match fence {
-                Fence::Claim(claim) => (Right::Source(claim.changesource), claim.token),
-                Fence::Lock { name, token } => (Right::Lock(name), *token),
+                Fence::Claim(claim) | Fence::ClaimIn { claim, .. } => {
+                    (Right::Source(claim.changesource), claim.token)
+                }
+                Fence::Lock { name, token } | Fence::LockIn { name, token, .. } => {
+                    (Right::Lock(name), *token)
+                }
             };
             let mut later = changes.get(&right).into_iter().flat_map(|it| it.range(token + 1..));
             if let Some((over, _)) = later.find(|(_, next)| **next != Some(token))

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::grant::Grant;
 use crate::base::fault::Stop;
 use crate::base::limits::FENCES_MAX;
 use crate::base::operation::{Context, Operation as _};
-use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
-use crate::base::table::{Txn, View};
+use crate::base::refusal::{Field, Refusal, check_bounds};
+use crate::base::table::Txn;
 use crate::connectors::commits::{self, Failed};
-use crate::connectors::ownership::{changesources, locks};
 
 /// Maximum number of failed expectations in an outcome. A credential's outcomes are kept for an hour, outside the quota.
 pub const FAILED_NAMED_MAX: usize = 8;
@@ -21,15 +21,6 @@ pub struct Commit {
     pub grants: Vec<Grant>,
     /// The steps.
     pub commit: commits::Command,
-}
-
-/// The name of a lock or of a change source, and the fencing token with which the writer holds it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Grant {
-    /// Of a lock.
-    Lock(String, u64),
-    /// Of a change source.
-    Claim(String, u64),
 }
 
 /// What a commit did.
@@ -51,32 +42,6 @@ pub enum CommitOutcome {
     },
     /// Like `Committed`, for a commit with adds. Has their new numbers, in the order of the steps.
     Added(Vec<i64>),
-}
-
-impl Grant {
-    pub(super) fn validate(&self) -> Result<(), Refusal> {
-        match self {
-            Grant::Lock(name, _) => check_name(Field::Lock, name),
-            Grant::Claim(name, _) => check_name(Field::Name, name),
-        }
-    }
-
-    pub(super) fn text_bytes(&self) -> usize {
-        /// An upper bound on the encoded size of a grant's tag, length and token, in bytes.
-        const GRANT_BYTES: usize = 16;
-        let (Grant::Lock(name, _) | Grant::Claim(name, _)) = self;
-        name.len() + GRANT_BYTES
-    }
-
-    /// False for a claim that has ended. A lock that has ended is a refusal.
-    pub(super) fn holds(&self, view: View<'_>, namespace: &str) -> Result<bool, Stop> {
-        Ok(match self {
-            Grant::Lock(name, token) => {
-                locks::check(view, namespace, name, *token).map(|()| true)?
-            }
-            Grant::Claim(name, token) => changesources::is_held(view, namespace, name, *token)?,
-        })
-    }
 }
 
 impl Commit {

@@ -11,6 +11,7 @@
 //! | `value.rs` | conditional writes and deletes of a value |
 //! | `commit.rs` | commits of several values |
 //! | `prefix.rs` | deletes by prefix |
+//! | `grant.rs` | the locks and claims under which they run |
 //! | `lock.rs` | locks with an implicit lease |
 //!
 //! # Invariants
@@ -20,6 +21,7 @@
 //!   prefix goes on.
 
 mod commit;
+mod grant;
 pub(crate) mod keys;
 mod lock;
 mod prefix;
@@ -27,7 +29,8 @@ mod value;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::commit::{Commit, CommitOutcome, FAILED_NAMED_MAX, Grant};
+pub use self::commit::{Commit, CommitOutcome, FAILED_NAMED_MAX};
+pub use self::grant::Grant;
 pub use self::keys::{KEY_KEPT_MS, KEYS_PER_CREDENTIAL_MAX, Key, Outcome};
 pub(crate) use self::keys::{audit, describe};
 pub use self::lock::{Lock, LockOutcome, LockWrite, WAITING_TTL_MS_MAX};
@@ -38,7 +41,6 @@ use crate::base::level;
 use crate::base::operation::{Context, Operation};
 use crate::base::refusal::{Field, Refusal, check_name};
 use crate::base::table::{Txn, View};
-use crate::connectors::ownership::changesources;
 use crate::connectors::values::Lifetime;
 
 /// An upper bound, in bytes, on the size of any write's key, owner and numbers.
@@ -235,7 +237,8 @@ impl Operation for Command {
             | Write::Expiring { value, .. }
             | Write::Keeping { value, .. } => Outcome::Value(match self.write.claim() {
                 Some((name, token))
-                    if !changesources::is_held(txn.view(), &value.namespace, name, token)? =>
+                    if !Grant::Claim(name.to_owned(), token)
+                        .holds(txn.view(), &value.namespace)? =>
                 {
                     ValueOutcome::ClaimEnded
                 }

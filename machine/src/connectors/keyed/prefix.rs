@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::commit::Grant;
+use super::grant::Grant;
 use crate::base::fault::Stop;
 use crate::base::operation::Context;
 use crate::base::refusal::{Field, Refusal, check_name};

@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::grant::Grant;
 use crate::base::Bytes;
 use crate::base::encoding::raw;
 use crate::base::fault::{Fault, Stop};
 use crate::base::operation::{Context, Operation as _};
 use crate::base::refusal::{Field, Refusal, check_bounds, check_name};
 use crate::base::table::{Txn, View};
-use crate::connectors::ownership::locks;
 use crate::connectors::values::{self, Lifetime};
 
 /// Maximum number of revisions in the conditions of one write. Clients usually give one.
@@ -137,7 +137,7 @@ impl Value {
         lifetime: Lifetime,
     ) -> Result<ValueOutcome, Stop> {
         if let Some((lock, token)) = &self.fence {
-            locks::check(txn.view(), &self.namespace, lock, *token)?;
+            Grant::Lock(lock.clone(), *token).holds(txn.view(), &self.namespace)?;
         }
         let mod_revision = self.mod_revision(txn.view())?;
         if self.deletes && mod_revision.is_none() {

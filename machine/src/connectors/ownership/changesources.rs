@@ -299,16 +299,9 @@ pub(crate) fn check_fence(view: View<'_>, namespace: &str, fence: Fence) -> Resu
     }
 }
 
-/// Whether `token` holds the change source with this name.
-pub(crate) fn is_held(
-    view: View<'_>,
-    namespace: &str,
-    name: &str,
-    token: u64,
-) -> Result<bool, Stop> {
-    let Some(id) = SOURCE_IDS.get(view, (namespace, name))? else { return Ok(false) };
-    let holder = claimant(view, namespace, &known_record(view, namespace, id)?)?;
-    Ok(holder.is_some_and(|holder| holder.token == token))
+/// The id of the change source with this name.
+pub(crate) fn id_of(view: View<'_>, namespace: &str, name: &str) -> Result<Option<i64>, Fault> {
+    SOURCE_IDS.get(view, (namespace, name))
 }
 
 fn find_or_create(txn: &mut Txn<'_>, namespace: &str, name: &str) -> Result<i64, Fault> {
@@ -510,7 +503,7 @@ pub fn get(
 
 /// The id of a change source, if it exists.
 pub fn find(state: &State, namespace: &str, name: &str) -> Result<Option<i64>, Fault> {
-    SOURCE_IDS.get(state.view(), (namespace, name))
+    id_of(state.view(), namespace, name)
 }
 
 /// The change sources of a namespace, sorted by id.
