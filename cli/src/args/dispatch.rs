@@ -54,7 +54,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::State(args) => wait(state::run(args, output)),
         Command::Changesource(args) => wait(changesource::run(args, output)),
         Command::Lock(args) => wait(lock::run(args, output)),
-        Command::Guard(GuardCommand::Guard(args)) => wait(guarded::guard::run(args)),
+        Command::Guard(GuardCommand::Guard(args)) => wait(guarded::guard::run(args, output)),
         Command::Master(args) => wait(master::run(args, output)),
         Command::Stm(args) => wait(stm::run(args, output)),
         Command::Object(args) => wait(object::run(args, output)),

@@ -5,14 +5,23 @@ use std::io;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, wait};
 
-/// Reaps exited children and reports their exit codes. Returns whether any children still run.
-pub(crate) fn reap(mut ended: impl FnMut(Pid, u8)) -> io::Result<bool> {
+/// How a child has ended.
+#[derive(Clone, Copy)]
+pub(crate) struct Status {
+    /// The exit code, as a shell reports it.
+    pub(crate) code: u8,
+    /// Whether a signal has ended the child. The code does not tell, because a program can exit with any.
+    pub(crate) is_signal: bool,
+}
+
+/// Reaps exited children and reports how they ended. Returns whether any children still run.
+pub(crate) fn reap(mut ended: impl FnMut(Pid, Status)) -> io::Result<bool> {
     loop {
         match wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => {
                 let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
                 let code = code.or(status.terminating_signal().map(exit_code));
-                ended(pid, code.unwrap_or(1));
+                ended(pid, Status { code: code.unwrap_or(1), is_signal: status.signaled() });
             }
             Ok(None) => return Ok(true),
             Err(Errno::CHILD) => return Ok(false),

@@ -45,7 +45,7 @@ pub(crate) fn supervise(program: &Path, others: &[Signal]) -> io::Result<u8> {
                 kill_process(child, signal)?;
             }
         }
-        children::reap(|pid, code| ended = ended.or((pid == child).then_some(code)))?;
+        children::reap(|pid, status| ended = ended.or((pid == child).then_some(status.code)))?;
         if let Some(code) = ended {
             return Ok(code);
         }

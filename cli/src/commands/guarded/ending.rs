@@ -2,13 +2,14 @@
 //!
 //! A *leftover* is a process of the command that outlives the command itself.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use holdfast_client::BootTime;
 use rustix::process::Signal;
 
-use crate::system::children;
+use crate::system::children::{self, Status};
 
 /// How long before the grant's expiry the command is killed, measured on this machine's clock. After that expiry, at
 /// least 1 % of the ttl plus 10 ms passes before the cluster reassigns the grant.
@@ -72,8 +73,10 @@ pub(super) struct Ending {
     /// When the grant expires.
     pub(super) until: Duration,
     stop: Stop,
-    /// The command's exit code, and when it ended.
-    pub(super) exit: Option<(u8, Duration)>,
+    /// The exit codes that mean a kill: those of SIGKILL, of SIGTERM, and of the signals that were passed on.
+    kill_codes: BTreeSet<u8>,
+    /// How and when the command ended.
+    pub(super) exit: Option<(Status, Duration)>,
     /// Whether the grant has come close to its expiry. A late renewal does not undo that.
     pub(super) is_lost: bool,
     /// Whether the guard has found leftovers for which the lock stays held.
@@ -109,6 +112,9 @@ impl Ending {
             notice,
             until,
             stop: Stop::Unasked,
+            kill_codes: [Signal::KILL, Signal::TERM]
+                .map(|it| children::exit_code(it.as_raw()))
+                .into(),
             exit: None,
             is_lost: false,
             is_awaiting_leftovers: false,
@@ -116,6 +122,9 @@ impl Ending {
     }
 
     pub(super) fn note_signal(&mut self, signal: Signal) {
+        if self.exit.is_none() {
+            self.kill_codes.insert(children::exit_code(signal.as_raw()));
+        }
         let stop = match signal {
             Signal::HUP => Stop::HungUp,
             Signal::QUIT if self.rules.is_master() => Stop::Quit,
@@ -123,7 +132,7 @@ impl Ending {
             _ => return,
         };
         if self.is_awaiting_leftovers
-            && let Some((code, _)) = &mut self.exit
+            && let Some((Status { code, .. }, _)) = &mut self.exit
         {
             // The work is cut short, although the command has succeeded.
             *code = children::exit_code(signal.as_raw());
@@ -143,6 +152,17 @@ impl Ending {
     /// Whether anybody may have asked the command to end.
     pub(super) fn is_asked(&self) -> bool {
         self.is_lost || self.stop >= Stop::Quit
+    }
+
+    /// Whether the command has ended, and counts as killed.
+    ///
+    /// A shell reports a killed child by a code above 128, but ssh fails with 255, and a closed pipe gives 141. So a job
+    /// needs more than such a code, or its daemons would be ended. A master's leftovers are ended in any case.
+    pub(super) fn is_killed(&self) -> bool {
+        self.exit.is_some_and(|(Status { code, is_signal }, _)| match self.rules.is_master() {
+            true => code > children::exit_code(0),
+            false => is_signal || self.stop != Stop::Unasked || self.kill_codes.contains(&code),
+        })
     }
 
     /// After the command's end, [`Phase::Run`] means that its leftovers may run on.
@@ -173,15 +193,13 @@ impl Ending {
         if let Stop::Ordered { kill, .. } = self.stop {
             return Some(kill);
         }
-        let (code, ended_at) = self.exit?;
+        let (Status { code, .. }, ended_at) = self.exit?;
         let has_quit = [0, children::exit_code(Signal::QUIT.as_raw())].contains(&code);
         let allowed = match self.stop {
             Stop::Told if self.rules.is_master() => self.notice.max(STOPPING_MAX),
             Stop::Quit if has_quit => self.notice.max(STOPPING_MAX),
             Stop::Told | Stop::HungUp | Stop::Ordered { .. } => self.notice,
-            Stop::Unasked | Stop::Quit if self.is_lost || code > children::exit_code(0) => {
-                self.notice
-            }
+            Stop::Unasked | Stop::Quit if self.is_lost || self.is_killed() => self.notice,
             Stop::Unasked if !self.rules.is_master() => return None,
             Stop::Unasked | Stop::Quit => self.notice.min(FORKED_MAX),
         };
@@ -201,7 +219,11 @@ mod tests {
     fn ending(rules: Rules, signals: &[Signal], code: Option<u8>) -> Ending {
         let mut ending = Ending::new(rules, seconds(3), Duration::MAX);
         signals.iter().for_each(|signal| ending.note_signal(*signal));
-        Ending { exit: code.map(|code| (code, Duration::ZERO)), ..ending }
+        Ending { exit: code.and_then(exited), ..ending }
+    }
+
+    fn exited(code: u8) -> Option<(Status, Duration)> {
+        Some((Status { code, is_signal: false }, Duration::ZERO))
     }
 
     fn ordered(mut ending: Ending, kill_at: u64) -> Ending {
@@ -237,6 +259,24 @@ mod tests {
         }
     }
 
+    // guarantee: fenced-locks
+    #[test]
+    fn an_exit_code_alone_is_a_kill_only_if_it_is_137_or_143() {
+        for rules in [Rules::Lock, Rules::Close, Rules::Create] {
+            let is_killed =
+                |signals: &[Signal], code| ending(rules, signals, Some(code)).is_killed();
+            let killing =
+                |signals| Vec::from_iter((0..=u8::MAX).filter(|code| is_killed(signals, *code)));
+            assert_eq!(killing(&[]), [137, 143]);
+            assert_eq!(killing(&[Signal::USR1]), [137, 138, 143]);
+            assert_eq!(killing(&[Signal::INT]).len(), 256);
+            assert_eq!(times(ending(rules, &[], Some(255))), None);
+
+            let crash = Some((Status { code: 139, is_signal: true }, Duration::ZERO));
+            assert_eq!(times(Ending { exit: crash, ..ending(rules, &[], None) }), Some((0, 3)));
+        }
+    }
+
     #[test]
     fn awaited_leftovers_get_a_whole_notice_however_late_they_are_stopped() {
         let awaiting =
@@ -247,7 +287,7 @@ mod tests {
         assert_eq!(ending.phase(seconds(100)), Phase::Run);
         ending.note_signal(Signal::TERM);
         assert_eq!([102, 103].map(|at| ending.phase(seconds(at))), [Phase::Terminate, Phase::Kill]);
-        assert_eq!(ending.exit.map(|(code, _)| code), Some(143));
+        assert_eq!(ending.exit.map(|(status, _)| status.code), Some(143));
     }
 
     // guarantee: commands-run-only-as-owners
@@ -258,7 +298,7 @@ mod tests {
         assert_eq!(times(Ending { until, ..stopped(Some(143)) }), Some((0, 10)));
         assert_eq!(times(ordered(Ending { until, ..stopped(None) }, 200)), Some((7, 10)));
         let mut ending = ordered(stopped(None), 200);
-        ending.exit = Some((143, Duration::ZERO));
+        ending.exit = exited(143);
         assert_eq!(times(ending), Some((0, 200)));
     }
 

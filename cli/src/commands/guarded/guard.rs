@@ -31,7 +31,7 @@ use super::news::{News, Report, Socket, Summary};
 use super::processes::{self, Descendants, Survivors};
 use super::program::cannot_run;
 use super::signals::Signals;
-use crate::output::{Exit, Outcome};
+use crate::output::{Exit, Outcome, Output};
 use crate::system::children;
 use crate::words::parse_duration;
 
@@ -90,13 +90,14 @@ struct Awaited {
 }
 
 /// Runs the command, and tells the holder how it ended.
-pub(crate) async fn run(args: &GuardArgs) -> Outcome<Exit> {
+pub(crate) async fn run(args: &GuardArgs, output: Output) -> Outcome<Exit> {
     // The guard must outlive the command, but a service manager signals all of a service's processes. So catch signals.
     let _survived = Signals::catch(args.rules).map_err(processes::failure)?;
     let (mut holder, stdin) = Socket::to_holder().map_err(processes::failure)?;
     let summary = watch(args, &mut holder, stdin).await.map_err(processes::failure)?;
-    let survivors = summary.survivors.clone();
+    let (signalled, survivors) = (summary.signalled.clone(), summary.survivors.clone());
     if !holder.tell(&Report::Ended(summary)) {
+        signalled.tell(args.rules, output);
         processes::check_survivors(&survivors)?;
     }
     Ok(Exit::Done)
@@ -125,9 +126,9 @@ impl Watched<'_> {
         let mut children = signal(SignalKind::child())?;
         let (mut summary, mut warned) = (Summary::default(), Phase::Run);
         loop {
-            let has_children = children::reap(|pid, code| {
+            let has_children = children::reap(|pid, status| {
                 if pid == self.command {
-                    self.ending.exit.get_or_insert((code, now()));
+                    self.ending.exit.get_or_insert((status, now()));
                 }
             })?;
             let (phase, has_ended) = (self.ending.phase(now()), self.ending.exit.is_some());
@@ -162,9 +163,16 @@ impl Watched<'_> {
             }
         }
         let killed = children::exit_code(Signal::KILL.as_raw());
-        let code = self.ending.exit.map_or(killed, |(code, _)| code);
-        summary.has_forked &= !self.ending.is_asked() && code <= children::exit_code(0);
-        Ok(Summary { code: (!self.ending.is_lost).then_some(code), ..summary })
+        let code = self.ending.exit.map_or(killed, |(status, _)| status.code);
+        let was_killed = self.ending.exit.is_none() || self.ending.is_killed();
+        summary.has_forked &= !self.ending.is_asked() && !was_killed;
+        let signalled = self.descendants.take_signalled().without(self.command);
+        Ok(Summary {
+            code: (!self.ending.is_lost).then_some(code),
+            was_killed,
+            signalled,
+            ..summary
+        })
     }
 
     /// Looks for a leftover in the command's session, and returns whether there is one.

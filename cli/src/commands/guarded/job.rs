@@ -146,6 +146,10 @@ impl Job<'_> {
             Ok(summary) => Ok(summary.survivors.clone()),
             Err(_) => self.kill_unguarded(descendants, &held).await,
         };
+        match &ended {
+            Ok(summary) => summary.signalled.tell(self.rules, self.output),
+            Err(_) => descendants.take_signalled().tell(self.rules, self.output),
+        }
         if matches!(survivors, Ok(Survivors::None)) {
             if let Ok(summary) = &ended {
                 self.report(summary, &held).await;
@@ -355,10 +359,9 @@ impl Job<'_> {
     }
 }
 
-/// Whether a signal has ended the command or its guard. A shell reports that of a child by an exit code above 128.
+/// Whether the command or its guard was killed.
 fn was_killed(ended: &Outcome<Summary>) -> bool {
-    let has_exited = |it: &Summary| it.code.is_some_and(|code| code <= children::exit_code(0));
-    !ended.as_ref().is_ok_and(|summary| has_exited(summary) && !summary.has_killed)
+    ended.as_ref().map_or(true, |it| it.code.is_none() || it.was_killed || it.has_killed)
 }
 
 /// Whether the command or its guard has ended badly. A command that dies of SIGQUIT was told to stop.

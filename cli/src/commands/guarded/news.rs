@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 
-use super::processes::Survivors;
+use super::processes::{Signalled, Survivors};
 
 const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
@@ -49,9 +49,14 @@ pub(super) enum Report {
 pub(super) struct Summary {
     /// The exit code; `None` if the grant was about to expire.
     pub(super) code: Option<u8>,
+    /// Whether the command counts as [killed](super::ending::Ending::is_killed).
+    pub(super) was_killed: bool,
+    /// Whether the guard has had to send SIGKILL.
     pub(super) has_killed: bool,
     /// Whether the command exited by itself, and left processes behind.
     pub(super) has_forked: bool,
+    /// The processes that the guard has signalled to end them, apart from the command.
+    pub(super) signalled: Signalled,
     pub(super) survivors: Survivors,
 }
 

@@ -5,6 +5,7 @@
 //!   descendants are never signalled. For example, `holdfast lock … 2> >(logger)` makes `logger` a stranger.
 //! - A process group is signalled only if it is not the caller's, and all its members belong to the command.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -19,7 +20,7 @@ use rustix::process::{
 use serde::{Deserialize, Serialize};
 
 use super::ending::Rules;
-use crate::output::{Code, Failure, Outcome};
+use crate::output::{Code, Failure, Outcome, Output};
 use crate::system::Stat;
 use crate::system::children::reap;
 
@@ -38,6 +39,8 @@ const CHASE_ROUNDS_MAX: u32 = 32;
 const FORBIDDEN_ROUNDS_MAX: u32 = 5;
 /// How many survivors an error names.
 const SURVIVORS_MAX: usize = 8;
+/// How many ended processes are named. Their names must fit the buffer of the guard's socket.
+const SIGNALLED_MAX: usize = 256;
 
 /// The command's processes: all new descendants of this process.
 pub(super) struct Descendants {
@@ -48,6 +51,15 @@ pub(super) struct Descendants {
     /// A process group that contains only processes older than the command. This process may later adopt their orphaned
     /// children. The group id then shows that those children do not belong to the command.
     strangers_group: Option<i32>,
+    signalled: RefCell<Signalled>,
+}
+
+/// The processes that were sent SIGTERM or SIGKILL.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Signalled {
+    /// The pid and the name of each.
+    named: Vec<(i32, String)>,
+    are_more: bool,
 }
 
 /// The processes that a kill has not ended.
@@ -62,8 +74,11 @@ pub(super) enum Survivors {
 }
 
 /// The relevant fields of `/proc/PID/stat`.
+#[derive(Clone)]
 struct Process {
     pid: i32,
+    /// Empty if /proc hides the process.
+    name: String,
     parent: i32,
     group: i32,
     session: i32,
@@ -82,6 +97,7 @@ impl Descendants {
             callers_group: command_group,
             strangers: BTreeMap::new(),
             strangers_group: None,
+            signalled: RefCell::default(),
         };
         if reap(|_, _| ())? {
             this.strangers = this.search()?.0.iter().map(|it| (it.pid, it.start)).collect();
@@ -121,6 +137,10 @@ impl Descendants {
         Ok(Survivors::None)
     }
 
+    pub(super) fn take_signalled(&self) -> Signalled {
+        self.signalled.take()
+    }
+
     pub(super) fn pids(&self) -> io::Result<BTreeSet<i32>> {
         Ok(self.search()?.0.iter().map(|it| it.pid).collect())
     }
@@ -131,7 +151,7 @@ impl Descendants {
         // A daemon may never reap its zombie. Our own zombie counts, because the search may have missed its last fork.
         let is_inside =
             |it: &Process| Some(it.session) == session && (!it.is_zombie || it.parent == self.me);
-        let likely = likely.filter(|pid| self.contains(*pid)).and_then(Process::read);
+        let likely = likely.and_then(|pid| self.find(pid));
         Ok(match likely.filter(is_inside) {
             Some(process) => Some(process.pid),
             None => self.search()?.0.into_iter().find(is_inside).map(|it| it.pid),
@@ -158,6 +178,7 @@ impl Descendants {
         }
         let single = ours.iter().filter(|it| !groups.contains(&it.group));
         single.filter_map(|it| Pid::from_raw(it.pid)).for_each(|pid| send(pid, signal));
+        ours.iter().for_each(|process| self.note_signalled(process));
         Ok(ours.iter().filter_map(|it| Pid::from_raw(it.pid)).collect())
     }
 
@@ -171,17 +192,27 @@ impl Descendants {
         for _ in 0..CHASE_ROUNDS_MAX {
             let Some(newest) = newest_pid().filter(|newest| *newest != checked) else { return };
             let pids = (checked.max(newest - CHASED_MAX)..=newest).rev();
-            for pid in pids.filter(|pid| self.contains(*pid)).filter_map(Pid::from_raw) {
-                send(pid, Signal::KILL);
+            for process in pids.filter_map(|pid| self.find(pid)) {
+                Pid::from_raw(process.pid).into_iter().for_each(|pid| send(pid, Signal::KILL));
+                self.note_signalled(&process);
             }
             checked = newest;
         }
     }
 
-    fn contains(&self, pid: i32) -> bool {
-        iter::successors(Process::read(pid), |it| Process::read(it.parent))
+    fn note_signalled(&self, process: &Process) {
+        if !Pid::from_raw(process.pid).is_some_and(is_forbidden) {
+            self.signalled.borrow_mut().add(process);
+        }
+    }
+
+    /// The process with this pid, if it is one of the command's.
+    fn find(&self, pid: i32) -> Option<Process> {
+        let process = Process::read(pid)?;
+        iter::successors(Some(process.clone()), |it| Process::read(it.parent))
             .take_while(|it| !self.is_stranger(it))
             .any(|it| it.parent == self.me)
+            .then_some(process)
     }
 
     fn is_stranger(&self, process: &Process) -> bool {
@@ -216,6 +247,37 @@ impl Descendants {
     }
 }
 
+impl Signalled {
+    /// Leaves out the command, whose end the exit code or an error tells.
+    pub(super) fn without(mut self, command: Pid) -> Signalled {
+        self.named.retain(|(pid, _)| *pid != command.as_raw_pid());
+        self
+    }
+
+    /// Names the processes, if they ran under a lock. Only a lock's command can leave a daemon on purpose.
+    pub(super) fn tell(&self, rules: Rules, output: Output) {
+        if !matches!(rules, Rules::Lock | Rules::Close) {
+            return;
+        }
+        for (pid, name) in &self.named {
+            output.note(&format!("ended pid {pid} ({name}), which the command had started"));
+        }
+        if self.are_more {
+            output.note("ended more of the command's processes, too many to name");
+        }
+    }
+
+    fn add(&mut self, process: &Process) {
+        if process.is_zombie || self.named.iter().any(|(pid, _)| *pid == process.pid) {
+            return;
+        }
+        match self.named.len() < SIGNALLED_MAX {
+            true => self.named.push((process.pid, process.name.clone())),
+            false => self.are_more = true,
+        }
+    }
+}
+
 impl Process {
     /// The children that /proc does not show. With `hidepid`, it hides even a process of the same user if that has more
     /// capabilities (proc(5)). The children of a hidden process are found when it has ended, and they are adopted.
@@ -227,7 +289,15 @@ impl Process {
             let pid = text.parse().ok().filter(|pid| Stat::read(pid).is_none())?;
             let group = getpgid(Some(Pid::from_raw(pid)?)).ok()?.as_raw_pid();
             let session = getsid(Pid::from_raw(pid)).ok()?.as_raw_pid();
-            Some(Process { pid, parent, group, session, is_zombie: false, start: None })
+            Some(Process {
+                pid,
+                name: String::new(),
+                parent,
+                group,
+                session,
+                is_zombie: false,
+                start: None,
+            })
         };
         listed.split_ascii_whitespace().filter_map(hidden).collect()
     }
@@ -242,7 +312,15 @@ impl Process {
         }
         let (parent, group, session) = (stat.field(4)?, stat.field(5)?, stat.field(6)?);
         let is_zombie = stat.field(3) == Some('Z');
-        Some(Process { pid, parent, group, session, is_zombie, start: stat.field(22) })
+        Some(Process {
+            pid,
+            parent,
+            group,
+            session,
+            is_zombie,
+            start: stat.field(22),
+            name: stat.name,
+        })
     }
 }
 
@@ -253,8 +331,7 @@ fn newest_pid() -> Option<i32> {
 
 /// The name of a process; empty if it has exited, or /proc hides it.
 pub(super) fn name(pid: i32) -> String {
-    let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-    String::from_utf8_lossy(&name).trim_end().to_owned()
+    Stat::read(pid).map(|stat| stat.name).unwrap_or_default()
 }
 
 fn own_group() -> Option<i32> {
@@ -322,6 +399,19 @@ pub(super) fn failure(error: io::Error) -> Failure {
 mod tests {
     //! Tests of what counts as a process.
     use super::*;
+
+    #[test]
+    fn each_process_is_named_once_up_to_the_limit() {
+        let (me, mut signalled) =
+            (Process::read(Pid::as_raw(Some(getpid()))).unwrap(), Signalled::default());
+        for pid in (1..).take(SIGNALLED_MAX).chain([1]) {
+            signalled.add(&Process { pid, ..me.clone() });
+        }
+        signalled.add(&Process { pid: 0, is_zombie: true, ..me.clone() });
+        assert_eq!((signalled.named.len(), signalled.are_more), (SIGNALLED_MAX, false));
+        signalled.add(&Process { pid: 0, ..me });
+        assert_eq!((signalled.named.len(), signalled.are_more), (SIGNALLED_MAX, true));
+    }
 
     // A new thread of an unrelated process must not count as a process: a signal to the thread would kill its owner.
     #[test]

@@ -56,6 +56,6 @@ masked() {
     s/\b[0-9]{16}\b/ID/g
     s/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}/UUID/g
     s/(checksum is|above have) [0-9a-f]{8}/\1 SUM/g
-    s/\b(revision|fence|lease|id|object|change source) [0-9]+/\1 N/g
+    s/\b(revision|fence|lease|id|pid|object|change source) [0-9]+/\1 N/g
     s/("([a-z_]*revision|fence|id|master_id)": ?"?)[0-9]+/\1N/g'
 }
