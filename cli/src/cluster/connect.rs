@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::grants::INHERITED_FROM;
+use holdfast_client::grants::{INHERITED_FROM, WAY_OUT};
 use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members, Reason};
 use holdfast_transport::names;
 
@@ -135,11 +135,8 @@ pub(crate) fn check_access(probe: &Probe, assessment: &status::Assessment) -> Ou
 pub(crate) fn failure(error: &Error) -> Failure {
     match error {
         // Also if the change source is gone: exit code 1 would tell the caller that another write has won.
-        Error::Refused { reason, message, fields, .. } if fields.contains_key(INHERITED_FROM) => {
-            Failure::new(Code::StaleFence, message)
-                .help("stop writing: another owner may work now. A write that needs no owner takes --no-fence")
-                .field("reason", reason)
-        }
+        _ if let Some(failure) = outlived(error) => failure
+            .help("stop writing: another owner may work now. A write that needs no owner takes --no-fence"),
         Error::Refused { reason, code, message, .. } => refused(reason, *code, message),
         Error::NotApplied { .. } | Error::Unavailable { .. } => out_of_reach(error),
         Error::OutcomeUnknown { cause, .. } => Failure::new(
@@ -156,6 +153,14 @@ pub(crate) fn failure(error: &Error) -> Failure {
             .help("run the command again; it opens a new session"),
         Error::LeaseLost { lease, .. } => lease_lost(&format!("lease {lease} is lost")),
     }
+}
+
+/// The failure, without a help, if `error` refuses a fence that this process has inherited.
+pub(crate) fn outlived(error: &Error) -> Option<Failure> {
+    let Error::Refused { reason, message, fields, .. } = error else { return None };
+    let message = message.strip_suffix(WAY_OUT).unwrap_or(message);
+    let failure = || Failure::new(Code::StaleFence, message).field("reason", reason);
+    fields.contains_key(INHERITED_FROM).then(failure)
 }
 
 fn refused(reason: &str, status: Status, message: &str) -> Failure {

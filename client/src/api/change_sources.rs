@@ -243,7 +243,7 @@ impl ChangeSources {
     pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
         let (resource, release) =
             (Resource::Source(change_source), self.send_release(change_source, token));
-        Ledger::release(&self.client.ledgers(), resource, token, release).await
+        self.client.release_token(resource, token, release).await
     }
 
     pub(crate) async fn send_release(&self, change_source: i64, token: u64) -> Result<bool, Error> {

@@ -1,32 +1,39 @@
 //! Puts fences on every request that has the field `fences`.
 //!
-//! A write carries its client's explicit fences, and those of the [grants](super::grants) of its cluster and namespace.
+//! A write carries its client's explicit fences, and those of the [grants](super::grants) of its cluster. If it has
+//! neither an explicit fence nor a turn, it also carries an [open grant](super::open_grants) that has lapsed.
 //!
 //! Invariants:
-//! - A fence is left out only if its grant is detached, and the grant was released or another cluster has answered.
+//! - An explicit fence is never left out.
+//! - A detached grant is left out only if it was released, or if an unrelated cluster has answered.
+//! - Any other grant is left out only if it has ended and the write carries a newer one for the same resource, or if it
+//!   belongs to another namespace and the cluster's feature level is too low for that.
 //! - A commit that only compares is a read, so it inherits no fence.
 
 use std::any::Any;
 use std::sync::Arc;
 
-use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::Reason;
 use holdfast_proto::v1::state_step::Step;
+use holdfast_proto::{are_kin, v1 as proto};
 use prost::encoding::message;
 use tonic::Code;
 
 use super::client::Client;
 use super::cluster_id::ClusterId;
 use super::cluster_id::numbers::{Numbered, Sort};
-use super::grants::{Grant, Grants, INHERITED_FROM, Kind};
-use super::ledger::Resource;
+use super::grants::{Grant, Grants, INHERITED_FROM, Kind, Resource, WAY_OUT};
+use super::open_grants::Keeper;
 use super::rpc::{Method, Request};
-use crate::base::Error;
+use crate::base::{Deadline, Error};
+
+/// The first feature level at which a fence can name its namespace and its cluster.
+const FOREIGN_FENCES: u32 = 8;
 
 /// Where the writes of a client get their fences.
 #[derive(Debug)]
 pub(super) struct Fencing {
-    explicit: Vec<proto::Fence>,
+    explicit: Vec<Carried>,
     /// The grants of the environment, or why they cannot be read. `None` if the client inherits no grant at all.
     inherited: Option<Result<Grants, String>>,
 }
@@ -38,17 +45,30 @@ pub(super) struct Fenced {
     fences: Vec<Carried>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Carried {
     fence: proto::Fence,
     origin: Origin,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Origin {
     Explicit,
+    /// The explicit fence of a turn's own state.
+    TurnState(Arc<Grant>),
     Environment(Arc<Grant>),
     Turn(Arc<Grant>),
+    Lapsed(Arc<Grant>, Keeper),
+}
+
+/// The fences of one write, while they are being chosen.
+struct Choice<'a> {
+    client: &'a Client,
+    cluster: Option<&'a ClusterId>,
+    deadline: Deadline,
+    fences: Vec<Carried>,
+    /// Whether the cluster takes foreign fences, once it has been asked.
+    takes_foreign: Option<bool>,
 }
 
 impl Fencing {
@@ -57,8 +77,8 @@ impl Fencing {
         Fencing { explicit: Vec::new(), inherited: Some(inherited) }
     }
 
-    /// The grants of a namespace that a write inherits now.
-    fn grants(&self, namespace: &str) -> Result<Vec<Origin>, Error> {
+    /// The grants that a write inherits now.
+    fn grants(&self) -> Result<Vec<Origin>, Error> {
         let environment = match &self.inherited {
             None => return Ok(Vec::new()),
             Some(Ok(grants)) => grants,
@@ -71,8 +91,8 @@ impl Fencing {
                 ));
             }
         };
-        let mut grants = Vec::from_iter(environment.of(namespace).map(Origin::Environment));
-        Grants::with_turns(|turns| grants.extend(turns.of(namespace).map(Origin::Turn)));
+        let mut grants = Vec::from_iter(environment.kept().cloned().map(Origin::Environment));
+        Grants::with_turns(|turns| grants.extend(turns.kept().cloned().map(Origin::Turn)));
         Ok(grants)
     }
 }
@@ -93,9 +113,21 @@ impl Client {
     }
 
     pub(crate) fn with_wire_fence(&self, fence: proto::Fence) -> Client {
+        self.with_explicit(Carried { fence, origin: Origin::Explicit })
+    }
+
+    /// Like [`Client::with_wire_fence`], but a refusal names the turn.
+    pub(crate) fn with_turn(&self, grant: Arc<Grant>) -> Client {
+        let fence = grant.wire_fence(self.named_namespace());
+        self.with_explicit(Carried { fence, origin: Origin::TurnState(grant) })
+    }
+
+    fn with_explicit(&self, new: Carried) -> Client {
         let Fencing { explicit, inherited } = &**self.fencing();
-        let others = explicit.iter().filter(|other| **other != fence).cloned();
-        let explicit = others.chain([fence.clone()]).collect();
+        let mut explicit = explicit.clone();
+        if explicit.iter().all(|other| other.fence != new.fence) {
+            explicit.push(new);
+        }
         self.with_fencing(Arc::new(Fencing { explicit, inherited: inherited.clone() }))
     }
 
@@ -105,11 +137,13 @@ impl Client {
         self.with_fencing(if is_chosen { other } else { self }.fencing().clone())
     }
 
-    /// Drops the detached locks among `grants` that the cluster reports as released. After an error, they stay.
+    /// Asks the cluster which of the `outer` grants a command under `inner` no longer needs; see [`Grants::text_with`].
+    /// After an error, they stay.
     #[doc(hidden)]
-    pub async fn drop_released(&self, grants: &Grants) {
-        if grants.of(self.named_namespace()).any(|grant| grant.is_detached()) {
-            let _ = self.with_grants(grants.clone()).check_fences().await;
+    pub async fn find_ended(&self, outer: &Grants, inner: &Grant) {
+        if outer.kept().any(|grant| grant.is_detached() || grant.is_for_same(inner)) {
+            let fence = inner.wire_fence(self.named_namespace());
+            let _ = self.with_grants(outer.clone()).with_wire_fence(fence).check_fences().await;
         }
     }
 
@@ -117,7 +151,10 @@ impl Client {
     #[doc(hidden)]
     pub async fn check_fences(&self) -> Result<(), Error> {
         let fencing = self.fencing();
-        if fencing.explicit.is_empty() && fencing.grants(self.named_namespace())?.is_empty() {
+        if fencing.explicit.is_empty()
+            && fencing.grants()?.is_empty()
+            && self.lapsed(self.pool().cluster().as_ref()).is_none()
+        {
             return Ok(());
         }
         let namespace = self.namespace().to_owned();
@@ -128,6 +165,13 @@ impl Client {
             checked => checked.map(drop),
         }
     }
+
+    /// An open grant that has lapsed, unless this client inherits nothing.
+    fn lapsed(&self, cluster: Option<&ClusterId>) -> Option<Origin> {
+        self.fencing().inherited.as_ref()?;
+        let (grant, keeper) = self.open_grants().lapsed(self.named_namespace(), cluster)?;
+        Some(Origin::Lapsed(grant, keeper))
+    }
 }
 
 impl Fenced {
@@ -135,73 +179,190 @@ impl Fenced {
     ///
     /// # Errors
     /// Refused as stale if `cluster` has replaced that of a grant, and as `BAD_REQUEST` if the grants are malformed.
+    /// [`Error::NotApplied`] if the choice depends on the cluster's feature level, and no node has told it.
     pub(super) async fn choose(
         client: &Client,
         request: &Arc<dyn Request>,
         cluster: Option<&ClusterId>,
+        deadline: Deadline,
     ) -> Result<Option<Fenced>, Error> {
         if !request.method().has_fences {
             return Ok(None);
         }
-        let fencing = client.fencing();
-        let explicit =
-            |fence: &proto::Fence| Carried { fence: fence.clone(), origin: Origin::Explicit };
-        let mut fences = Vec::from_iter(fencing.explicit.iter().map(explicit));
-        let inherited = match only_compares(&**request) {
-            true => Vec::new(),
-            false => fencing.grants(client.named_namespace())?,
-        };
-        for origin in inherited {
-            let Some(grant) = origin.grant() else { continue };
-            match cluster.filter(|cluster| ***cluster != *grant.cluster) {
-                Some(_) if grant.is_detached() => {}
-                Some(other) => Box::pin(refuse_if_replaced(client, grant, other)).await?,
-                None => {
-                    let fence = grant.wire_fence();
-                    if fences.iter().all(|carried| carried.fence != fence) {
-                        fences.push(Carried { fence, origin });
-                    }
-                }
+        let fences = client.fencing().explicit.clone();
+        let mut choice = Choice { client, cluster, deadline, fences, takes_foreign: None };
+        if !only_compares(&**request) {
+            for origin in client.fencing().grants()? {
+                choice.add(origin).await?;
+            }
+            if choice.fences.iter().all(|it| matches!(it.origin, Origin::Environment(_)))
+                && let Some(origin) = client.lapsed(cluster)
+            {
+                choice.add(origin).await?;
             }
         }
-        Ok((!fences.is_empty()).then(|| Fenced { request: request.clone(), fences }))
+        if choice.fences.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Fenced { request: request.clone(), fences: choice.finish().await? }))
     }
 
-    /// If `error` says that the holder has released a detached grant, drops that grant for good and returns true.
-    pub(super) fn drop_released(&self, error: &Error) -> bool {
+    /// Learns from the refusal of an inherited fence. Returns true if the write should start again without it, because
+    /// the holder has released a detached grant, or because the write has a newer one.
+    pub(super) fn note_refusal(&self, error: &Error) -> bool {
         let Error::Refused { fields, .. } = error else { return false };
-        let is_released = fields.get("lost").is_some_and(|lost| lost == "false");
-        let grant = self.refused(error).and_then(|carried| carried.origin.grant());
-        grant.filter(|grant| is_released && grant.is_detached()).map(Grant::drop_for_good).is_some()
+        let Some(refused) = self.refused(error) else { return false };
+        let Some(grant) = refused.origin.inherited() else { return false };
+        grant.note_end();
+        if fields.get("lost").is_some_and(|lost| lost == "false") && grant.is_detached() {
+            grant.drop_for_good();
+            return true;
+        }
+        refused.is_replaced(&self.fences)
     }
 
-    /// If `error` refuses a fence, marks the handles of its claim as lost, and says where an inherited one came from.
+    /// If `error` refuses a fence, marks the handles of its claim as lost, and says where the fence came from.
     pub(super) fn explain(&self, client: &Client, error: Error) -> Error {
-        let Some(Carried { fence, origin }) = self.refused(&error) else { return error };
+        let Some(refused @ Carried { fence, .. }) = self.refused(&error) else { return error };
         if fence.lock.is_empty() {
             let source = Resource::Source(fence.changesource_id);
-            client.ledgers().iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
+            let ledgers = match fence.namespace.as_str() {
+                "" => client.ledgers(),
+                namespace => client.with_namespace(namespace).ledgers(),
+            };
+            ledgers.iter().for_each(|ledger| ledger.tokens.lose(&source, fence.token));
         }
-        match origin.grant() {
-            Some(grant) => inherited_from(grant, error),
-            None => error,
-        }
+        refused.explain(error)
     }
 
-    /// The fence that `error` refuses.
+    /// The fence that `error` refuses. The refusal for a removed change source names only its id.
     fn refused(&self, error: &Error) -> Option<&Carried> {
         let Error::Refused { fields, .. } = error else { return None };
-        match error.known_reason()? {
-            Reason::StaleFence | Reason::LockLost => {
+        match error.known_reason() {
+            Some(Reason::StaleFence | Reason::LockLost) => {
                 self.fences.get(fields.get("nth")?.parse::<usize>().ok()?)
             }
-            // The source was removed. This refusal has no `nth`.
-            Reason::UnknownChangeSource => {
-                let source: i64 = fields.get("changesource_id")?.parse().ok()?;
-                self.fences.iter().find(|carried| carried.fence.changesource_id == source)
+            Some(Reason::UnknownChangeSource) => {
+                let id: i64 = fields.get("changesource_id")?.parse().ok()?;
+                self.fences
+                    .iter()
+                    .find(|it| it.fence.changesource_id == id && it.fence.namespace.is_empty())
             }
             _ => None,
         }
+    }
+}
+
+impl Choice<'_> {
+    /// Adds the fence of an inherited grant, if the write's cluster has a say about it.
+    async fn add(&mut self, origin: Origin) -> Result<(), Error> {
+        let Some(grant) = origin.inherited() else { return Ok(()) };
+        let mut fence = grant.wire_fence(self.client.named_namespace());
+        if let Some(other) = self.cluster.filter(|cluster| ***cluster != *grant.cluster) {
+            let is_free = grant.is_detached() && !are_kin(other, &grant.cluster);
+            if is_free || self.endpoint_of(grant).await.is_none() {
+                return Ok(());
+            }
+            grant.note_end();
+            fence.cluster_id.clone_from(&grant.cluster);
+        }
+        if (fence.namespace.is_empty() || self.takes_foreign().await?)
+            && self.fences.iter().all(|carried| carried.fence != fence)
+        {
+            self.fences.push(Carried { fence, origin });
+        }
+        Ok(())
+    }
+
+    /// Leaves out the replaced fences. Fails for one of a replaced cluster, unless the successor can decide about it.
+    async fn finish(mut self) -> Result<Vec<Carried>, Error> {
+        while let Some(nth) = self.fences.iter().position(|it| it.is_replaced(&self.fences)) {
+            self.fences.remove(nth);
+        }
+        let fences = std::mem::take(&mut self.fences);
+        for carried in fences.iter().filter(|it| !it.fence.cluster_id.is_empty()) {
+            let (Some(grant), Some(cluster)) = (carried.origin.inherited(), self.cluster) else {
+                continue;
+            };
+            if grant.is_detached() && self.takes_foreign().await? {
+                continue;
+            }
+            let reason = match grant.kind {
+                Kind::Claim { .. } => Reason::StaleFence,
+                Kind::Lock { .. } => Reason::LockLost,
+            };
+            let at =
+                self.endpoint_of(grant).await.map(|at| format!(" at {at}")).unwrap_or_default();
+            let message = format!("cluster {cluster} has replaced cluster {}{at}", grant.cluster);
+            return Err(carried.explain(Error::refused(
+                reason,
+                Code::FailedPrecondition,
+                message,
+                &[],
+            )));
+        }
+        Ok(fences)
+    }
+
+    /// An endpoint of the grant at which the client has found its own cluster.
+    async fn endpoint_of(&self, grant: &Grant) -> Option<String> {
+        // Boxed, like the next call, because it is rare, and would make the future of every write larger.
+        let endpoints = Box::pin(self.client.confirmed_endpoints()).await;
+        endpoints.into_iter().find(|at| grant.has_endpoint(at))
+    }
+
+    async fn takes_foreign(&mut self) -> Result<bool, Error> {
+        if let Some(known) = self.takes_foreign {
+            return Ok(known);
+        }
+        let asked = Box::pin(self.client.has_level(FOREIGN_FENCES, self.deadline)).await;
+        Ok(*self.takes_foreign.insert(asked.map_err(Error::before_sending)?))
+    }
+}
+
+impl Carried {
+    /// Whether this fence is inherited and has ended, and `all` has a newer one for the same resource.
+    fn is_replaced(&self, all: &[Carried]) -> bool {
+        let old = &self.fence;
+        self.origin.inherited().is_some_and(Grant::has_ended)
+            && all.iter().any(|Carried { fence: new, .. }| {
+                (&new.namespace, &new.lock, new.changesource_id)
+                    == (&old.namespace, &old.lock, old.changesource_id)
+                    && new.cluster_id.is_empty()
+                    && (new.token > old.token || !old.cluster_id.is_empty())
+            })
+    }
+
+    /// Adds to the refusal of this fence why the write has carried it, and what to do.
+    fn explain(&self, mut error: Error) -> Error {
+        let Error::Refused { message, fields, .. } = &mut error else { return error };
+        let place = match self.fence.namespace.as_str() {
+            "" => String::new(),
+            namespace => format!(" in namespace {namespace}"),
+        };
+        let why = match &self.origin {
+            Origin::Explicit => return error,
+            Origin::Environment(grant) => format!("the fence was inherited from {grant}{place}"),
+            Origin::Turn(grant) | Origin::TurnState(grant) => {
+                format!("this code has outlived its turn at {}{place}", grant.name)
+            }
+            Origin::Lapsed(grant, Keeper::Guard) => {
+                format!(
+                    "this client's writes are refused until it drops the guard of {grant}{place}"
+                )
+            }
+            Origin::Lapsed(grant, Keeper::Turn) => {
+                format!(
+                    "this client's writes are refused until the work of its turn at {}{place} has ended",
+                    grant.name
+                )
+            }
+        };
+        *message = format!("{message}; {why}{WAY_OUT}");
+        if let Some(grant) = self.origin.inherited() {
+            fields.insert(INHERITED_FROM.to_owned(), format!("{grant}{place}"));
+        }
+        error
     }
 }
 
@@ -211,7 +372,13 @@ impl Request for Fenced {
     }
 
     fn level(&self) -> u32 {
-        self.request.level()
+        let is_foreign =
+            |it: &Carried| !it.fence.namespace.is_empty() || !it.fence.cluster_id.is_empty();
+        self.request.level().max(if self.fences.iter().any(is_foreign) {
+            FOREIGN_FENCES
+        } else {
+            0
+        })
     }
 
     fn size(&self) -> usize {
@@ -232,16 +399,19 @@ impl Numbered for Fenced {
     /// An inherited fence needs no such check, because its grant names its cluster.
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
         self.request.numbers(each);
-        let explicit = self.fences.iter().filter(|it| matches!(it.origin, Origin::Explicit));
+        let explicit = self.fences.iter().filter(|it| it.origin.inherited().is_none());
         explicit.for_each(|carried| carried.fence.numbers(each));
     }
 }
 
 impl Origin {
-    fn grant(&self) -> Option<&Grant> {
+    /// The grant of a fence that is not explicit.
+    fn inherited(&self) -> Option<&Grant> {
         match self {
-            Origin::Explicit => None,
-            Origin::Environment(grant) | Origin::Turn(grant) => Some(grant),
+            Origin::Explicit | Origin::TurnState(_) => None,
+            Origin::Environment(grant) | Origin::Turn(grant) | Origin::Lapsed(grant, _) => {
+                Some(grant)
+            }
         }
     }
 }
@@ -253,24 +423,4 @@ fn only_compares(request: &dyn Any) -> bool {
     request.downcast_ref().is_some_and(|proto::CommitStateRequest { steps, .. }| {
         steps.iter().all(|step| matches!(step.step, Some(Step::ExpectRevision(_))))
     })
-}
-
-/// Fails if the client has found `cluster` at an endpoint of a grant that another cluster has given.
-async fn refuse_if_replaced(client: &Client, grant: &Grant, cluster: &str) -> Result<(), Error> {
-    let endpoints = client.confirmed_endpoints().await;
-    let Some(at) = endpoints.iter().find(|at| grant.has_endpoint(at)) else { return Ok(()) };
-    let reason = match grant.kind {
-        Kind::Claim { .. } => Reason::StaleFence,
-        Kind::Lock { .. } => Reason::LockLost,
-    };
-    let message = format!("cluster {cluster} has replaced cluster {} at {at}", grant.cluster);
-    Err(inherited_from(grant, Error::refused(reason, Code::FailedPrecondition, message, &[])))
-}
-
-fn inherited_from(grant: &Grant, mut error: Error) -> Error {
-    if let Error::Refused { message, fields, .. } = &mut error {
-        *message = format!("{message}; the fence was inherited from {grant}");
-        fields.insert(INHERITED_FROM.to_owned(), grant.to_string());
-    }
-    error
 }

@@ -23,6 +23,8 @@ tokio::task_local! {
 pub const VARIABLE: &str = "HOLDFAST_GRANTS";
 /// The field of a refusal that names the grant whose fence the write has inherited.
 pub const INHERITED_FROM: &str = "inherited_from";
+/// How the message of such a refusal ends. The command has its own advice.
+pub const WAY_OUT: &str = "; a write that needs no owner can use Client::unfenced()";
 
 /// A list of grants. Clones are cheap.
 #[derive(Debug, Clone, Default)]
@@ -35,17 +37,27 @@ pub struct Grant {
     pub(super) kind: Kind,
     pub(super) cluster: String,
     /// Never empty.
-    namespace: String,
+    pub(super) namespace: String,
     /// The name of the change source or the lock.
-    name: String,
+    pub(super) name: String,
     #[serde(with = "decimal")]
-    fence: u64,
+    pub(super) fence: u64,
     /// Where the holder has reached the cluster. Release 0.12.0 lists none.
     #[serde(default)]
     endpoints: Vec<String>,
     /// Set once the lock is detached and known to be released.
     #[serde(skip)]
     is_dropped: AtomicBool,
+    /// Set once the cluster has refused the fence, or has been replaced.
+    #[serde(skip)]
+    has_ended: AtomicBool,
+}
+
+/// Something that a lease can hold or wait for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resource {
+    Source(i64),
+    Lock(String),
 }
 
 /// The kind of a [`Grant`].
@@ -60,8 +72,9 @@ pub enum Kind {
     },
     /// A lock, whose fence a daemon drops after the release.
     Lock {
-        /// The command's session, as getsid(2) gives it.
-        session: i32,
+        /// The command's session, as getsid(2) gives it. `None` for a guard's lock, which is never detached.
+        #[serde(deserialize_with = "Option::deserialize")]
+        session: Option<i32>,
     },
 }
 
@@ -86,16 +99,13 @@ impl Grants {
         })
     }
 
-    /// Returns the variable's text for a command that also runs under `inner`. Leaves out dropped grants.
+    /// Returns the variable's text for a command that also runs under `inner`. Leaves out dropped grants, and ended
+    /// ones that `inner` replaces.
     #[must_use]
     pub fn text_with(&self, inner: &Grant) -> String {
-        let list = Vec::from_iter(self.kept().map(|grant| &**grant).chain([inner]));
+        let outer = self.kept().filter(|grant| !(grant.has_ended() && grant.is_for_same(inner)));
+        let list = Vec::from_iter(outer.map(|grant| &**grant).chain([inner]));
         serde_json::to_string(&list).expect("strings and numbers are JSON")
-    }
-
-    /// The grants of a namespace, the outermost first.
-    pub(super) fn of(&self, namespace: &str) -> impl Iterator<Item = Arc<Grant>> {
-        self.kept().filter(move |grant| grant.namespace == namespace).cloned()
     }
 
     /// Calls `read` with the claims of the caller's turns, if it runs in any.
@@ -103,7 +113,8 @@ impl Grants {
         TURNS.try_with(read).ok()
     }
 
-    fn kept(&self) -> impl Iterator<Item = &Arc<Grant>> {
+    /// The grants that were not dropped, the outermost first.
+    pub(super) fn kept(&self) -> impl Iterator<Item = &Arc<Grant>> {
         self.0.iter().filter(|grant| !grant.is_dropped.load(Ordering::Relaxed))
     }
 }
@@ -120,26 +131,55 @@ impl Grant {
     ) -> Grant {
         let namespace = if namespace.is_empty() { "default" } else { namespace };
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
-        Grant { kind, cluster, namespace, name, fence, endpoints, is_dropped: false.into() }
+        let (is_dropped, has_ended) = Default::default();
+        Grant { kind, cluster, namespace, name, fence, endpoints, is_dropped, has_ended }
     }
 
     /// Runs a turn's work, whose writes inherit this claim. Tasks that the work spawns do not.
-    pub(crate) async fn around<F: Future>(self, work: F) -> F::Output {
+    pub(crate) async fn around<F: Future>(self: Arc<Self>, work: F) -> F::Output {
         let outer = Grants::with_turns(Grants::clone).unwrap_or_default();
-        TURNS.scope(Grants(outer.0.iter().cloned().chain([Arc::new(self)]).collect()), work).await
+        TURNS.scope(Grants(outer.0.iter().cloned().chain([self]).collect()), work).await
     }
 
     /// Reads the session each time, because a daemon may make its client before it leaves the session.
     pub(super) fn is_detached(&self) -> bool {
         match self.kind {
-            Kind::Claim { .. } => false,
+            Kind::Claim { .. } | Kind::Lock { session: None } => false,
             // In doubt the write is fenced, because a needless refusal loses nothing.
-            Kind::Lock { session } => own_session().is_some_and(|own| own != session),
+            Kind::Lock { session: Some(session) } => {
+                own_session().is_some_and(|own| own != session)
+            }
         }
     }
 
     pub(super) fn drop_for_good(&self) {
         self.is_dropped.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn resource(&self) -> Resource {
+        match self.kind {
+            Kind::Claim { source } => Resource::Source(source),
+            Kind::Lock { .. } => Resource::Lock(self.name.clone()),
+        }
+    }
+
+    /// Whether both are grants of the same lock or change source.
+    pub(super) fn is_for_same(&self, other: &Grant) -> bool {
+        self.namespace == other.namespace
+            && match (self.kind, other.kind) {
+                (Kind::Claim { source }, Kind::Claim { source: other }) => source == other,
+                (Kind::Lock { .. }, Kind::Lock { .. }) => self.name == other.name,
+                (Kind::Claim { .. }, Kind::Lock { .. })
+                | (Kind::Lock { .. }, Kind::Claim { .. }) => false,
+            }
     }
 
     pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
@@ -152,12 +192,20 @@ impl Grant {
         self.endpoints.iter().any(|own| plain(own) == plain(endpoint))
     }
 
-    pub(super) fn wire_fence(&self) -> proto::Fence {
+    /// The fence for a write to the namespace `written`.
+    pub(super) fn wire_fence(&self, written: &str) -> proto::Fence {
         let (changesource_id, lock) = match self.kind {
             Kind::Claim { source } => (source, String::new()),
             Kind::Lock { .. } => (0, self.name.clone()),
         };
-        proto::Fence { changesource_id, token: self.fence, lock, ..Default::default() }
+        let namespace = if self.namespace == written { "" } else { &self.namespace }.to_owned();
+        proto::Fence {
+            changesource_id,
+            token: self.fence,
+            lock,
+            namespace,
+            cluster_id: String::new(),
+        }
     }
 }
 

@@ -64,7 +64,6 @@ pub(super) async fn require(
 
 impl Client {
     /// Whether the cluster has reached a feature level. Only a yes is remembered, so a no costs a call.
-    #[expect(dead_code, reason = "no choice depends on the level yet")]
     pub(crate) async fn has_level(&self, level: u32, deadline: Deadline) -> Result<bool, Error> {
         match require(&self.pool(), level, deadline).await {
             Err(error) if error.known_reason() == Some(Reason::UpgradePending) => Ok(false),

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::base::{BootTime, locked};
+use crate::engine::Alarm;
 
 /// Longest sleep between two checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
@@ -46,6 +47,8 @@ pub(super) struct Expiry {
     // A blocking mutex, held only to compare or update the deadlines, and never across an await.
     status: Mutex<Status>,
     loss: watch::Sender<Option<Loss>>,
+    /// Set whenever the end comes closer, unless the holder closes the lease.
+    alarm: Alarm,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +70,15 @@ impl Status {
 impl Expiry {
     pub(super) fn new(until: BootTime) -> Expiry {
         let status = Status { until, graced: None, loss: None };
-        Expiry { status: Mutex::new(status), loss: watch::Sender::new(None) }
+        Expiry {
+            status: Mutex::new(status),
+            loss: watch::Sender::new(None),
+            alarm: Alarm::default(),
+        }
+    }
+
+    pub(super) fn with_alarm(self, alarm: Alarm) -> Expiry {
+        Expiry { alarm, ..self }
     }
 
     /// Checks the clock, and returns why the lease was lost; `None` if it is still live.
@@ -86,12 +97,16 @@ impl Expiry {
 
     /// Caps the renewal deadline at `until`, unless the lease is lost by `now`. Returns whether the lease is live.
     pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
-        self.if_live(now, |status| status.until = status.until.min(until))
+        self.if_live(now, |status| {
+            self.alarm.set(until);
+            status.until = status.until.min(until);
+        })
     }
 
     /// Sets the connection deadline, if not yet set. Call this before a heartbeat attaches the lease to a node.
     pub(super) fn attach(&self, until: BootTime) {
-        locked(&self.status).graced.get_or_insert(until);
+        let mut status = locked(&self.status);
+        self.alarm.set(*status.graced.get_or_insert(until));
     }
 
     /// Extends the connection deadline, unless the lease is lost by `now`.
@@ -107,6 +122,9 @@ impl Expiry {
     pub(super) fn end(&self, loss: Loss) {
         let now = BootTime::now();
         self.if_live(now, |status| {
+            if loss != Loss::Closed {
+                self.alarm.ring();
+            }
             *status = Status { until: status.until.min(now), graced: None, loss: Some(loss) };
             self.loss.send_replace(Some(loss));
         });

@@ -10,13 +10,15 @@ use super::release::Release;
 use super::renewal::{Held, is_passing};
 use crate::api::Fence;
 use crate::base::{Applied, Cause, Error};
-use crate::engine::{Receipt, Resource};
+use crate::engine::grants::{Grant, Kind};
+use crate::engine::{Keeper, Listing, Receipt, Resource};
 
 /// A change source that this program owns; see [`LeaseHolder::hold_claim`](crate::LeaseHolder::hold_claim).
 ///
 /// The claim is lost with its lease, so keep the `LeaseHolder`. If another program moves or releases the change source,
 /// the claim is lost at the lease's next renewal, or as soon as the cluster refuses its fence to this client. Until
-/// then, only the fence protects the new owner. A loss is final, and is logged as a warning.
+/// then, only the fence protects the new owner. A loss is final, and is logged as a warning. From then until the
+/// drop, the client's writes without a [fence](crate::Client#fences) are refused.
 ///
 /// [`HeldClaim::release`] frees the change source, and dropping the handle does so in the background, as with a
 /// [`HeldLock`](crate::HeldLock). A lease's handles for one change source or group share a claim; the last one frees
@@ -29,11 +31,28 @@ pub struct HeldClaim {
     is_lost: Receipt,
     /// Whether the ledger still counts this handle.
     is_counted: bool,
+    listing: Option<Listing>,
 }
 
 impl HeldClaim {
     pub(super) fn new(held: Arc<Held>, fence: Fence, is_lost: Receipt) -> HeldClaim {
-        HeldClaim { held, fence, is_lost, is_counted: true }
+        let Fence { change_source: source, token } = fence;
+        let grant = held.grant(Kind::Claim { source }, &format!("change source {source}"), token);
+        let listing = Some(held.list(grant, Keeper::Guard, is_lost.clone()));
+        HeldClaim { held, fence, is_lost, is_counted: true, listing }
+    }
+
+    /// Makes this a master's handle, whose loss refuses no write. A master keeps it while it stands by again.
+    pub(super) fn unlisted(mut self) -> HeldClaim {
+        self.listing = None;
+        self
+    }
+
+    /// Describes the claim of the change source `name`, and keeps it open for a turn.
+    pub(super) fn list_for_turn(&self, name: &str) -> (Arc<Grant>, Listing) {
+        let Fence { change_source: source, token } = self.fence;
+        let grant = self.held.grant(Kind::Claim { source }, name, token);
+        (grant.clone(), self.held.list(grant, Keeper::Turn, self.is_lost.clone()))
     }
 
     /// Returns the proof of ownership, for writes such as [`State::set_fenced`](crate::State::set_fenced).
@@ -93,6 +112,7 @@ impl HeldClaim {
 
     /// Ends this handle's share of the claim. Returns the release if one is due.
     fn give_up(&mut self) -> Option<Release> {
+        self.listing = None;
         if !std::mem::take(&mut self.is_counted) || self.held.is_over() {
             return None;
         }

@@ -8,17 +8,21 @@ use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
 use crate::base::{Applied, Error};
-use crate::engine::{Recipient, Resource};
+use crate::engine::grants::Kind;
+use crate::engine::{Keeper, Listing, Recipient, Resource};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///
 /// [`HeldLock::release`] frees the lock, and fails if it was already lost. Dropping a `HeldLock` frees the lock
 /// in the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown waits
 /// for at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
+///
+/// From the loss until the drop, the client's writes without a [fence](crate::Client#fences) are refused.
 #[derive(Debug)]
 pub struct HeldLock {
     name: String,
     grant: Grant,
+    listing: Listing,
     lease: LockLease,
 }
 
@@ -36,7 +40,9 @@ impl HeldLock {
         held.lock.get_or_init(|| fence);
         // The program can reach this lease, and may cancel another request for the same lock.
         held.ledger.hand_out(&resource, grant.token, held.ledger.tokens.mark(), Recipient::Caller);
-        HeldLock { name: name.to_owned(), grant, lease }
+        let open = held.grant(Kind::Lock { session: None }, name, grant.token);
+        let listing = held.list(open, Keeper::Guard, held.is_released.subscribe());
+        HeldLock { name: name.to_owned(), grant, listing, lease }
     }
 
     /// The name of the lock.
@@ -89,6 +95,7 @@ impl HeldLock {
     pub async fn release(self) -> Result<(), Error> {
         let (lease, is_released) =
             (self.lease().lease().id, self.lease().held.is_released.subscribe());
+        drop(self.listing);
         let closed = self.lease.close().await;
         if *is_released.borrow() {
             return Err(Error::LeaseLost { lease, applied: Applied::No });

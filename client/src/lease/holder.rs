@@ -165,7 +165,8 @@ impl LeaseHolder {
                                 renewer: own,
                                 lease,
                                 grace,
-                                expiry: Expiry::new(until),
+                                expiry: Expiry::new(until)
+                                    .with_alarm(client.open_grants().alarm.clone()),
                                 renewed: watch::Sender::new(0),
                                 span: watch::Sender::new(Span::Full),
                                 lock: OnceLock::new(),

@@ -10,6 +10,7 @@
 //! - `standby` is a whole master, which opens leases and holds claims by itself. `stop_schedule` says when its work
 //!   starts and stops.
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
+//! - `tenure` tells the engine of a lost claim or lock that the program still has.
 //! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
 
 mod attach;
@@ -33,6 +34,7 @@ mod renewal;
 mod standby;
 #[doc(hidden)]
 pub mod stop_schedule;
+mod tenure;
 
 pub use exclusive::{Creator, ExclusiveError, ExclusiveOptions};
 pub use expiry::Loss;

@@ -134,7 +134,7 @@ impl Held {
     /// Records what an answer says about the lease's lock, and returns the rest.
     fn note<T>(&self, WithLock { answer, is_released }: WithLock<T>) -> T {
         if is_released
-            && !self.is_released.send_replace(true)
+            && !self.client.open_grants().alarm.raise(&self.is_released)
             && let Some(LockFence { lock, .. }) = self.lock.get()
         {
             tracing::warn!("lock {lock:?} is lost: a program has released it by its fence");

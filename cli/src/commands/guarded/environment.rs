@@ -9,7 +9,7 @@ use super::handle::Variable;
 use crate::cluster::{Connection, credential};
 use crate::output::{Code, Failure, Outcome};
 
-/// How long the start of a command may wait to learn which outer locks were released.
+/// How long the start of a command may wait to learn which outer grants have ended.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// The grants under which this process runs.
@@ -31,12 +31,13 @@ pub(crate) async fn with_grant(
     let client = &connection.client;
     let place = (client.cluster_id().unwrap_or_default(), client.confirmed_endpoints().await);
     let inner = Grant::new(client.namespace(), place, kind, name, fence);
-    // Otherwise a daemon that keeps restarting itself under a lock would collect more fences than a write can have.
-    connection.within(ASK_MAX).client.drop_released(outer).await;
+    // Otherwise a daemon that restarts itself under a lock would pass on a lost grant of that lock, and would collect
+    // more fences than a write can have.
+    connection.within(ASK_MAX).client.find_ended(outer, &inner).await;
     (grants::VARIABLE, Some(outer.text_with(&inner).into()))
 }
 
-/// A grant's fence is valid only in its cluster and namespace, so the command gets both.
+/// The command writes where its grant is, unless it chooses another cluster or namespace.
 pub(crate) async fn of_cluster(connection: &Connection, rules: Rules) -> [Variable; 4] {
     let client = &connection.client;
     let learned = client.confirmed_endpoints().await;

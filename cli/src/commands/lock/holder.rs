@@ -194,7 +194,7 @@ impl Holder<'_> {
         env.extend(environment::of_cluster(self.connection, self.args.rules()).await);
         if self.args.passes_grant() {
             // Without /proc, the guard does not start the command.
-            let kind = Kind::Lock { session: grants::own_session().unwrap_or_default() };
+            let kind = Kind::Lock { session: Some(grants::own_session().unwrap_or_default()) };
             env.push(
                 environment::with_grant(&self.outer, self.connection, kind, self.name, grant.token)
                     .await,

@@ -142,7 +142,7 @@ impl<'a> Record<'a> {
                         .period
                         .wasted(Code::OutcomeUnknown, &format!("the period {key} may be recorded"))
                         .cause(error.to_string()),
-                    false => connect::failure(&error),
+                    false => unrecorded(&error),
                 });
             }
             sleep(PAUSE).await;
@@ -160,6 +160,15 @@ impl<'a> Record<'a> {
         }
         Ok(())
     }
+}
+
+/// The failure for a period that was not recorded. The usual advice would not help, because `lock --no-fence` leaves
+/// out only the lock's own fence.
+fn unrecorded(error: &Error) -> Failure {
+    let Some(failure) = connect::outlived(error) else { return connect::failure(error) };
+    failure
+        .help("the command was not started, because another owner may work now")
+        .and_help("if it needs no outer claim or lock: env -u HOLDFAST_GRANTS holdfast lock …")
 }
 
 impl Run {

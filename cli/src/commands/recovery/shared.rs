@@ -72,6 +72,8 @@ pub(super) fn next_steps(founded: &Founded) -> String {
         "The new cluster is {}, with n1 as its only node. All sessions and leases have ended.\n\
          Claims without a lease are data: they keep the owners and tokens of that revision. \
          Check holdfast changesource list.\n\
+         Restart each daemon that was started under holdfast lock, unless the lock was released by that revision; \
+         its writes are refused.\n\
          {withheld}\n{trust}\n{owner}\n  \
          Start   holdfast serve --data-dir {} {flags}\n  \
          Others  {others}    (with empty directories)",

@@ -10,7 +10,7 @@ use holdfast_proto::v1 as proto;
 use self::usage::LockUse;
 use super::masters::Lease;
 use crate::base::{Error, millis};
-use crate::engine::{Client, Ledger, Numbered, Resource, Sort, numbered};
+use crate::engine::{Client, Numbered, Resource, Sort, numbered};
 
 /// Default time to live: how long a lock stays taken after its holder has stopped renewing its lease.
 const TTL: Duration = Duration::from_secs(10);
@@ -157,7 +157,7 @@ impl Locks {
         let request =
             proto::ReleaseLockRequest { context: None, namespace, name, token, by_holder };
         let release = async { Ok(self.client.write(request).await?.released) };
-        Ledger::release(&self.client.ledgers(), resource, token, release).await
+        self.client.release_token(resource, token, release).await
     }
 
     pub(crate) async fn open_lease(&self, ttl: Duration, grace: Duration) -> Result<Lease, Error> {

@@ -14,17 +14,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::demand::Demand;
-use self::tokens::Tokens;
-pub(crate) use self::tokens::{Receipt, Recipient, Releasing};
+pub(crate) use self::tokens::{Receipt, Recipient, Releasing, Tokens};
 use super::cluster_id::ClusterId;
+pub(crate) use super::grants::Resource;
 use crate::base::{Cause, Deadline, Error, locked};
-
-/// Something that a lease can hold or wait for.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Resource {
-    Source(i64),
-    Lock(String),
-}
 
 /// The ledger of one lease.
 #[derive(Debug, Default)]
@@ -89,7 +82,7 @@ impl Ledger {
     }
 
     /// Makes the call `release`, for a token that may belong to any of these leases, or to none.
-    pub(crate) async fn release(
+    pub(super) async fn release(
         ledgers: &[Arc<Ledger>],
         resource: Resource,
         token: u64,

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Resource;
 use crate::base::locked;
+use crate::engine::open_grants::Alarm;
 
 /// How many ended tokens are remembered: four times the writes that a session has in flight. If more end during one
 /// request, the request is repeated.
@@ -57,6 +58,8 @@ struct Book {
     ended: VecDeque<u64>,
     /// The number of tokens ever added to `ended`.
     ended_count: u64,
+    /// Rung when a token is lost.
+    alarm: Alarm,
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +72,10 @@ struct Given {
 }
 
 impl Tokens {
+    pub(crate) fn new(alarm: Alarm) -> Tokens {
+        Tokens { book: Mutex::new(Book { alarm, ..Book::default() }), released: Notify::new() }
+    }
+
     /// Marks the start of a request, for [`Tokens::hand_out`].
     pub(crate) fn mark(&self) -> u64 {
         locked(&self.book).ended_count
@@ -227,6 +234,9 @@ impl Book {
             && self.given.get(&token).is_some_and(|given| given.handles > 0)
         {
             tracing::warn!("change source {source} is lost: claim {token} was moved or released");
+        }
+        if let Some(given) = self.given.get(&token) {
+            self.alarm.raise(&given.is_lost);
         }
         self.forget(token);
         self.note_end(token);

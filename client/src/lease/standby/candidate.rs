@@ -223,6 +223,7 @@ impl Candidate {
                 () = patience.over(Obstacle::Owner(&owner)) => {}
             }
         };
+        let claim = claim.unlisted();
         while claim.is_live() && !may_start(lease.lost_at().since(BootTime::now()), self.notice()) {
             sleep(TICK).await;
         }

@@ -266,7 +266,7 @@ impl Standby {
         tracing::info!("master {master} owns {source} (fence {})", turn.fence().token);
         // The block also calls `work` and drops its future, and either may panic. None of our state is in there.
         let supervised = async { running.supervise(work(turn.clone())).await };
-        let supervised = AssertUnwindSafe(running.grant(&self.client, source).around(supervised));
+        let supervised = AssertUnwindSafe(running.grant.clone().around(supervised));
         Some(match supervised.catch_unwind().await {
             Ok(None) => return None,
             Ok(Some(result)) if !turn.is_stopping() => Ended::Unasked(result),

@@ -21,8 +21,8 @@ use tokio::time::{sleep, timeout};
 use super::candidate::{Candidate, Owned};
 use crate::api::{Fence, State, TurnEnd};
 use crate::base::{BootTime, WRITE_TIMEOUT_MAX, locked};
-use crate::engine::grants::{Grant, Kind};
-use crate::engine::{Client, ClusterId};
+use crate::engine::grants::Grant;
+use crate::engine::{Client, Listing};
 use crate::lease::expiry::Loss;
 use crate::lease::stop_schedule::{TAKEN_NOTICE, margin, span};
 
@@ -47,7 +47,9 @@ pub struct Turn {
 /// The standby's side of a turn. Dropping it wakes all clones of the turn.
 pub(super) struct Running {
     pub(super) turn: Turn,
-    cluster: Option<ClusterId>,
+    /// The claim, for the writes of the work to inherit.
+    pub(super) grant: Arc<Grant>,
+    _listing: Listing,
     timer: JoinHandle<()>,
 }
 
@@ -131,19 +133,9 @@ impl Running {
             .bound_to(owned.lease.held.cluster.clone());
         let fence = owned.claim.fence();
         let turn_end = TurnEnd::at(clock.clone().end_of_waits());
-        let state = State { turn_end, ..client.state().with_fence(fence) };
-        Running {
-            turn: Turn { clock, fence, state },
-            cluster: owned.lease.held.cluster.clone(),
-            timer,
-        }
-    }
-
-    /// The claim of `source`, for the writes of the work to inherit.
-    pub(super) fn grant(&self, client: &Client, source: &str) -> Grant {
-        let Fence { change_source, token } = self.turn.fence;
-        let place = (self.cluster.as_deref().unwrap_or_default().to_owned(), client.endpoints());
-        Grant::new(client.namespace(), place, Kind::Claim { source: change_source }, source, token)
+        let (grant, _listing) = owned.claim.list_for_turn(&candidate.source);
+        let state = State { turn_end, ..client.with_turn(grant.clone()).state() };
+        Running { turn: Turn { clock, fence, state }, grant, _listing, timer }
     }
 
     /// Returns the result of `work`, or `None` if it was cut off.

@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod held_claim;
+mod old_owners;
 mod queue;
 mod site;
 mod spawned;

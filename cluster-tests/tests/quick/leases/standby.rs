@@ -118,8 +118,7 @@ async fn work_writes_under_its_claim_through_any_client() -> anyhow::Result<()> 
         site.proxy.stall();
         other.change_sources().release(site.source, turn.fence().token).await?;
         let refused = other.state().add(id, "n", 10).await.err().context("it passed")?;
-        ensure!(refused.to_string().ends_with("inherited from the claim of source"), "{refused}");
-        other.with_namespace("elsewhere").state().object("o", "cli").set("n", &1).await?;
+        ensure!(refused.to_string().contains("outlived its turn at source"), "{refused}");
         done.send(other.unfenced().state().add(id, "n", 1).await?)?;
         site.proxy.pass();
         Ok(())

@@ -2,8 +2,10 @@
 // guarantee: fenced-writes
 
 use anyhow::{Context as _, ensure};
+use holdfast_client::LockOptions;
 use holdfast_cluster_tests::{
-    Cluster, Ended, Flow, HANG, Options, Proxy, holdfast, isolated, lasting, millis, wait_for,
+    Cluster, Ended, Flow, HANG, LONG_TTL, Options, Proxy, holdfast, isolated, lasting, millis,
+    wait_for,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
@@ -66,14 +68,36 @@ async fn a_rust_program_in_another_session_drops_only_a_released_lock() -> anyho
     check(&lost, 6, "inherited from lock job")?;
     check(&claim, 6, "inherited from the claim of job")?;
 
+    let options = LockOptions { ttl: LONG_TTL, ..Default::default() };
+    let lock = cluster.client().locks().hold("held", &options).await?;
+    let mut held: serde_json::Value = serde_json::from_str(&released)?;
+    (held[0]["name"], held[0]["fence"]) = ("held".into(), lock.grant().token.to_string().into());
     cluster.ok("backup @/backup")?;
+    lock.release().await?;
+    let later = cluster.ok("lock job -- printenv HOLDFAST_GRANTS")?;
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.data_dir(0))?;
     cluster.ok("restore @/backup --data-dir @/n1")?;
     cluster.start_node(0)?;
     cluster.settled().await?;
-    check(&lost, 3, "has replaced cluster")?;
-    check(&claim, 6, "has replaced cluster")
+    // The successor knows only how the grants had ended by the backup.
+    check(&released, 3, "inherited from lock job")?;
+    check(&lost, 6, "inherited from lock job")?;
+    check(&held.to_string(), 6, "inherited from lock held")?;
+    check(&later, 6, "inherited from lock job")?;
+    check(&claim, 6, "has replaced cluster")?;
+
+    // A daemon that takes its lock again passes on no grant of the old cluster.
+    let mut again = isolated("setsid");
+    again.arg("-w").arg(holdfast()?).args([
+        "lock",
+        "job",
+        "--endpoints",
+        &cluster.endpoint(0),
+        "--",
+    ]);
+    again.args(["printenv", "HOLDFAST_GRANTS"]).env("HOLDFAST_GRANTS", &later);
+    check(&Ended::of(&mut again, HANG)?.ok()?, 3, "inherited from lock job")
 }
 
 /// Returns the grants of a command whose `holdfast lock` was killed, once the lease has expired.
