@@ -63,6 +63,8 @@ enum Kind {
     Lifetimes(Clients),
     /// The rate of puts under a lock.
     Fenced(Clients),
+    /// The rate of puts without a fence, by a client that holds many locks.
+    Holding,
     /// The latency of one reader beside this many writers.
     BusyGet(Clients),
     /// The rate of a workload with this many clients.
@@ -72,7 +74,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 41] = [
+const ROWS: [Row; 42] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
@@ -101,6 +103,7 @@ const ROWS: [Row; 41] = [
     ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(256))),
     ("put-expire", "put with a lifetime", Kind::Lifetimes(Clients::apart(64))),
     ("put-fenced", "fenced put", Kind::Fenced(Clients::apart(64))),
+    ("put-holding", "put of a client that holds 1,000 locks", Kind::Holding),
     ("commit", "commit of two values", Kind::Rate(Workload::Commit, Clients::apart(64))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
@@ -156,7 +159,9 @@ async fn main() -> anyhow::Result<()> {
             | Kind::Rate(_, clients) => {
                 format!("{title}, {clients}")
             }
-            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
+            Kind::Watch(_) | Kind::Lock | Kind::Holding | Kind::Idle | Kind::Frozen => {
+                title.to_owned()
+            }
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
             Kind::Updates(_) | Kind::Restart | Kind::Master(_) | Kind::Delete(_) => {
                 title.to_owned()
@@ -198,10 +203,9 @@ impl Plan {
                 },
             }
         }
-        let by_default = known
-            .iter()
-            .copied()
-            .filter(|row| !matches!(row.2, Kind::Fenced(_) | Kind::Join | Kind::Overwrites));
+        let by_default = known.iter().copied().filter(|row| {
+            !matches!(row.2, Kind::Fenced(_) | Kind::Holding | Kind::Join | Kind::Overwrites)
+        });
         let rows = names.map_or(Ok(by_default.collect()), |names| rows_named(known, &names))?;
         let duration = Duration::from_secs(numbers.first().copied().unwrap_or(5));
         Ok(Plan { other, duration, rounds: numbers.get(1).copied().unwrap_or(5), rows })
@@ -305,6 +309,7 @@ async fn measure(
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
         Kind::Lifetimes(clients) => rates::with_lifetimes(system, clients, round, duration).await,
         Kind::Fenced(clients) => rates::fenced(system, clients, round, duration).await,
+        Kind::Holding => rates::holding_locks(system, round, duration).await,
         Kind::BusyGet(writers) => rates::get_beside(system, writers, round, duration).await,
         Kind::Rate(workload, clients) => {
             rates::rate(system, workload, clients, round, duration).await

@@ -19,6 +19,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// Outlasts a run, so that both systems only write.
 const LIFETIME: Duration = Duration::from_secs(3_600);
 const WATCHES: usize = 1_000;
+const HELD_LOCKS: usize = 1_000;
 /// The connections of clients that share them, as the tasks of several programs do.
 const SHARED_CONNECTIONS: u64 = 16;
 
@@ -140,6 +141,36 @@ pub(crate) async fn fenced(
         writer.put(&own_key(client, number), value(client, number)).await.map(|()| writer)
     };
     Ok(count_calls(&system.pids(), writers, put, round, duration).await?.figures())
+}
+
+/// Measures the put rate of a client that holds many locks, and its ratio to that of another client meanwhile. So both
+/// bear the load of the renewals.
+pub(crate) async fn holding_locks(
+    system: &System,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let callers = Clients::apart(2).connect(system).await?;
+    let Caller::Holdfast { client, .. } = &callers[1] else { bail!("only Holdfast has this row") };
+    let mut held = Vec::new();
+    for _ in 0..HELD_LOCKS {
+        held.push(client.locks().lock(&new_key()).hold().await?);
+    }
+    let put = |mut caller: Caller, client, number| async move {
+        call(&mut caller, Workload::Put, client, number).await.map(|()| caller)
+    };
+    let mut rates = [0.0; 2];
+    for turn in 0..2 {
+        let which = usize::from((round + turn) % 2 == 1);
+        let caller = vec![callers[which].clone()];
+        rates[which] = count_calls(&system.pids(), caller, put, round, duration).await?.per_second;
+    }
+    futures::future::try_join_all(held.into_iter().map(|held| held.release())).await?;
+    let [without, with] = rates;
+    Ok(vec![
+        Unit::PerSecond.figure("rate", with),
+        Unit::Factor.figure("of the rate without", with / without),
+    ])
 }
 
 /// Measures the put rate while other keys are being watched, and the ratio of that rate to the rate without watches.
