@@ -259,8 +259,14 @@ impl Choice<'_> {
         let Some(grant) = origin.inherited() else { return Ok(()) };
         let mut fence = grant.wire_fence(self.client.named_namespace());
         if let Some(other) = self.cluster.filter(|cluster| ***cluster != *grant.cluster) {
-            let is_free = grant.is_detached() && !are_kin(other, &grant.cluster);
-            if is_free || self.endpoint_of(grant).await.is_none() {
+            if self.endpoint_of(grant).await.is_none() {
+                return Ok(());
+            }
+            // Below that level, only the id of a recovered or forked cluster shows that it is related.
+            if grant.is_detached()
+                && !are_kin(other, &grant.cluster)
+                && !self.takes_foreign().await?
+            {
                 return Ok(());
             }
             grant.note_end();
@@ -274,7 +280,7 @@ impl Choice<'_> {
         Ok(())
     }
 
-    /// Leaves out the replaced fences. Fails for one of a replaced cluster, unless the successor can decide about it.
+    /// Leaves out the replaced fences. Fails for one of a replaced cluster, unless the new one can decide about it.
     async fn finish(mut self) -> Result<Vec<Carried>, Error> {
         while let Some(nth) = self.fences.iter().position(|it| it.is_replaced(&self.fences)) {
             self.fences.remove(nth);

@@ -115,11 +115,6 @@ impl State {
         PREDECESSORS.scan_all(self.view()).collect()
     }
 
-    /// Whether this state continues one in which the cluster `id` had reached `revision`.
-    pub fn continues(&self, id: &str, revision: u64) -> Result<bool, Fault> {
-        Ok(PREDECESSORS.get(self.view(), id)?.is_some_and(|last| revision <= last))
-    }
-
     /// Returns the initial state of a cluster that forms from a seed file. Applies `commands`, which secure the
     /// cluster, and returns `None` if one is refused. The same nodes may have formed an earlier cluster and then lost
     /// their disks, so the state is built as the successor of such a cluster.

@@ -3,7 +3,7 @@
 use holdfast_machine::fences::{self, Fence, Write};
 use holdfast_machine::limits::NAME_BYTES_MAX;
 use holdfast_machine::{Command, Refusal, changesources};
-use holdfast_proto::v1;
+use holdfast_proto::{are_kin, v1};
 use tonic::Status;
 
 use crate::request::node::Node;
@@ -28,19 +28,24 @@ pub(crate) fn command(
 
 /// Refuses the fence of another cluster, unless this one continues a state that had the grant. The log would take an
 /// unknown grant of a lock as released, and a stale job would then write without it.
+///
+/// Only an unrelated cluster lets a daemon drop the fence. One that has any predecessor may be related, because the grant
+/// can be from an earlier restore of the same backup.
 fn check_cluster(node: &Node, nth: u64, fence: &v1::Fence) -> Result<(), Status> {
     let &v1::Fence { changesource_id: changesource, token, ref lock, ref cluster_id, .. } = fence;
+    let own = node.peers.own();
     // A name that is too long gets the usual refusal, which does not repeat it.
-    if cluster_id.is_empty()
-        || lock.len() > NAME_BYTES_MAX
-        || *cluster_id == node.peers.own().cluster_id
-        || node.checked(node.applied.state().continues(cluster_id, token))?
-    {
+    if cluster_id.is_empty() || *cluster_id == own.cluster_id || lock.len() > NAME_BYTES_MAX {
         return Ok(());
     }
+    let predecessors = node.checked(node.applied.state().predecessors())?;
+    if predecessors.get(cluster_id).is_some_and(|last_revision| token <= *last_revision) {
+        return Ok(());
+    }
+    let lost = !predecessors.is_empty() || are_kin(&own.cluster_id, cluster_id);
     Err(node.refused_now(&match lock.is_empty() {
         true => Refusal::ClaimEnded { nth, changesource, token },
-        false => Refusal::GrantEnded { nth, lock: lock.clone(), token, lost: true },
+        false => Refusal::GrantEnded { nth, lock: lock.clone(), token, lost },
     }))
 }
 

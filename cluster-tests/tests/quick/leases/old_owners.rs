@@ -81,7 +81,8 @@ async fn in_a_turn() -> anyhow::Result<()> {
     let work = async |turn: Turn| -> anyhow::Result<()> {
         if first.lock().unwrap().is_some() {
             ended.send(judge(&site, &turn.state(), |_| WRITTEN).await).unwrap();
-            return std::future::pending().await;
+            turn.wait_stopping(Duration::MAX).await;
+            return Ok(());
         }
         // Only work that blocks outlasts its claim, because the standby cancels any other.
         let frozen = async {

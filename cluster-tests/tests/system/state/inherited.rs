@@ -97,7 +97,7 @@ async fn a_rust_program_in_another_session_drops_only_a_released_lock() -> anyho
         "--",
     ]);
     again.args(["printenv", "HOLDFAST_GRANTS"]).env("HOLDFAST_GRANTS", &later);
-    check(&Ended::of(&mut again, HANG)?.ok()?, 3, "inherited from lock job")
+    check(&Ended::of(&mut again, HANG)?.ok()?, 0, "")
 }
 
 /// Returns the grants of a command whose `holdfast lock` was killed, once the lease has expired.
