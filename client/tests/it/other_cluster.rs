@@ -5,7 +5,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_client::stm::{Content, Key, Plan};
-use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened};
+use holdfast_client::{Client, Error, Instance, LeaseHolder, Loss, Opened, Step};
 
 use crate::fake::{Action, CLUSTER, Node, OBJECT, PAUSE, SESSION, SHORT, client, in_time};
 use crate::scale::HANG;
@@ -31,6 +31,19 @@ async fn every_call_after_the_first_answer_names_the_cluster() -> Result<(), Err
     for call in ["open_session", "set_state", "close_session"] {
         assert_eq!(named(call), [true], "{call}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn new_field_does_not_go_on_in_a_new_cluster_of_a_lower_level() -> Result<(), Error> {
+    let node = Node::start(1).await;
+    let state = client(&[&node]).state();
+    state.set(OBJECT, "key", "value").await?;
+    node.replace(OTHER);
+    node.state().header.cluster_level = 7;
+    let error = in_time(state.commit([Step::add(("name", "class"), "key", 1)])).await.err();
+    assert_eq!(error.as_ref().and_then(refused), Some("UPGRADE_PENDING"), "{error:?}");
+    assert!(node.seen("commit_state").iter().all(|it| it.cluster.as_deref() == Some(CLUSTER)));
     Ok(())
 }
 

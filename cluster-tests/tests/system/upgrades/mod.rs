@@ -6,6 +6,7 @@ pub(crate) mod frozen;
 mod full_stop;
 mod migration;
 mod mixed;
+mod new_calls;
 mod old_data;
 mod processors;
 mod rolling;
