@@ -21,7 +21,7 @@ def test_upgrade_moves_the_progress_and_removes_the_token(site, repository):
     source = POLLER.format(path=str(repository.path), url=url, refs="branch='main'", more={})
     with one_node() as cluster, cluster.client(namespace="logins") as client:
         config = "import os\n" + source.replace("86400", "1")
-        config += holdfast(cluster, "logins", None, standby=True)
+        config += holdfast(cluster, "logins", None, standby=True, everywhere=["Probe"])
         pair = Pair(*(site.master(f"logins-{name}", config) for name in "ab"))
         added = []
 
