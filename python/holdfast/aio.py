@@ -65,6 +65,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._facade.blocks import Failure
     from holdfast._lease.holding import Holding
     from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
@@ -409,8 +410,8 @@ class HeldClaim(ClaimFacade):
         self._blocks.enter()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
+    async def __aexit__(self, kind: Failure, *_: object) -> None:
+        await waking.wrap(self._blocks.leave(kind))
 
 
 class HeldLock(LockFacade):
@@ -431,8 +432,8 @@ class HeldLock(LockFacade):
         self._blocks.enter()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await waking.wrap(self._blocks.leave(is_failing=kind is not None))
+    async def __aexit__(self, kind: Failure, *_: object) -> None:
+        await waking.wrap(self._blocks.leave(kind))
 
 
 class NamedLock(NamedLockFacade):
@@ -488,8 +489,8 @@ class NamedLock(NamedLockFacade):
         self._begin_block(await _or_undone(acquiring, _named_lock.Acquisition.give_up))
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await _UnderWay(self._end_block(is_failing=kind is not None))
+    async def __aexit__(self, kind: Failure, *_: object) -> None:
+        await _UnderWay(self._end_block(kind))
 
 
 class Locks(Facade[locks.Locks]):

@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import green, loop, scope, task, waiting
-from holdfast._facade import block_grant
 from holdfast._facade import json_object as _json_object
-from holdfast._facade.blocks import Blocks, uninterrupted
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClaimFacade,
@@ -47,6 +45,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._facade.blocks import Blocks, Failure
     from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
     from holdfast.follow import Batch
@@ -356,20 +355,16 @@ class _Block:
 
     _blocks: Blocks
 
-    def __init__(self, core: Any) -> None:
-        super().__init__(core)  # type: ignore[call-arg] # a facade follows this class
-        self._enter = self._blocks.entrance(self)
-
-    @uninterrupted
     def __enter__(self: Block) -> Block:
-        entered: Block = self._enter()
-        return entered
+        self._blocks.enter()
+        return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
+    def __exit__(self, kind: Failure, *_: object) -> None:
         try:
-            waiting.finish(self._blocks.leave(is_failing=kind is not None))
+            waiting.finish(self._blocks.leave(kind))
         except BaseException:
-            self._blocks.give_up()  # A signal handler may have raised before the lease was ended.
+            # A signal handler may have raised before the lease was ended.
+            self._blocks.give_up(kind)
             raise
 
 
@@ -418,14 +413,16 @@ class LeaseHolder(_Block, LeaseFacade):
                 program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
-        held = waiting.run(partial(self._owning.own, changesource_id), self._owning.forgo)
-        is_failing = True
+        held, grant = waiting.run(partial(self._owning.own, changesource_id), self._owning.forgo)
+        failure = None
         try:
-            block_grant.enter(held, held)
+            scope.enter(grant, held)
             yield held.fence
-            is_failing = False
+        except BaseException as error:
+            failure = type(error)
+            raise
         finally:
-            waiting.finish(self._owning.disown(held, is_failing=is_failing))
+            waiting.finish(self._owning.disown(held, grant, failure))
 
 
 class HeldClaim(_Block, ClaimFacade):
@@ -522,15 +519,17 @@ class NamedLock(NamedLockFacade):
             self._begin_block(acquisition)
         except BaseException:
             acquisition.give_up()  # A signal handler has raised, and the block never exits.
-            scope.leave(self._core)
+            acquisition.grant.leave(None)
             raise
         return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
+    def __exit__(self, kind: Failure, *_: object) -> None:
         acquisition = self._core.acquisition
         try:
-            waiting.finish(self._end_block(is_failing=kind is not None))
+            waiting.finish(self._end_block(kind))
         except BaseException:
+            if acquisition is not None:
+                acquisition.grant.leave(kind)
             _give_up(acquisition)
             raise
 
@@ -592,8 +591,9 @@ class Standby(Facade[_standby.Standby]):
 
         The work is asked to stop at a move, at :meth:`stop`, and when a fifth of the ttl is left.
         The change source is released after the work has ended. Work that blocks cannot be
-        cancelled: if it outlasts its turn, only the fence protects. Every write of the work carries
-        that fence, and so do those of its tasks, for good. Another thread needs ``turn.state``.
+        cancelled: if it outlasts its turn, only the fence protects. The writes of the work carry
+        that fence, and so do those of its tasks, for good. Give ``turn.state`` to another thread,
+        and the token of ``turn.fence`` to a child process.
 
         After a move or a loss, the master stands by again. Work that ends unasked, or after
         :meth:`stop`, ends this call with its result or error. The result is None if no work ran.

@@ -39,6 +39,7 @@ __all__ = [
     "LeaseHeld",
     "LeaseLost",
     "LimitReached",
+    "LockLost",
     "LockTaken",
     "NotApplied",
     "NotFound",
@@ -317,8 +318,20 @@ class LeaseLost(Refused):
 class ClaimEnded(StaleFence, LeaseLost):
     """The change source of a ``HeldClaim`` was moved or released. Its lease may still be live.
 
-    It is also a ``LeaseLost``, which a ``HeldLock`` raises in the same places.
+    It is also a ``LeaseLost``, which a ``HeldLock`` raises in the same places. A write raises it if
+    it is refused for the fence of a claim's block or a turn that is not over.
     """
+
+
+class LockLost(StaleFence, LeaseLost):
+    """A write was refused for the fence of a lock that this program has lost, and not yet released.
+
+    It is also a ``LeaseLost``, which the end of the lock's block raises.
+    """
+
+
+class _OwnSourceRemoved(SourceRemoved, ClaimEnded):
+    """The change source of a block or a turn that is not over does not exist."""
 
 
 class AlreadyClaimed(Refused):
@@ -388,6 +401,15 @@ def refused(
     """The error of a refusal, by its reason or else by its gRPC status code."""
     kind = _BY_REASON.get(reason) or _BY_CODE.get(code) or Refused
     return kind(reason, message, fields, header)
+
+
+def stale_kind(reason: str, *, is_open: bool) -> type[StaleFence]:
+    """The error of a refused fence. With ``is_open``, the program still has that grant."""
+    if reason == Reason.UNKNOWN_CHANGE_SOURCE:
+        return _OwnSourceRemoved if is_open else SourceRemoved
+    if not is_open:
+        return StaleFence
+    return LockLost if reason == Reason.LOCK_LOST else ClaimEnded
 
 
 def other_cluster(meant: str, present: str) -> OtherCluster:

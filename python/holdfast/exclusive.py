@@ -132,7 +132,7 @@ class Key:
 
     async def check_fences(self, explicit: Explicit) -> None:
         """Sends a write that has all fences of the real one, and whose comparison must fail."""
-        if explicit is None and not self.context.engine.runtime.grants_around():
+        if explicit is None and self.context.engine.runtime.grants_around() is None:
             return
         request = state_pb2.SetStateRequest(
             namespace=self.context.namespace,

@@ -50,6 +50,7 @@ from holdfast.errors import (
     Reason,
     Refused,
     SessionExpired,
+    StaleFence,
 )
 from holdfast.masters import Lease, Masters
 from holdfast.state import State, Written
@@ -524,7 +525,8 @@ class LeaseHolder(Holding[int]):
         if not calling.done() or calling.cancelled():
             raise self._lost(Applied.UNKNOWN)
         error = calling.exception()
-        if isinstance(error, LeaseLost):
+        # A refused fence may be that of a block around the call, under another lease.
+        if isinstance(error, LeaseLost) and not isinstance(error, StaleFence):
             self.life.end(Loss.ENDED)
         if not self.is_live:
             raise self._lost(error.applied if isinstance(error, HoldfastError) else Applied.UNKNOWN)

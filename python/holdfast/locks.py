@@ -342,7 +342,7 @@ class Locks:
         """
         own = _holders.get(_key(self._context, fence))
         if own is not None:
-            own.is_loss_seen = own.is_released_here = True
+            own.is_loss_seen = own.is_released_here = own.is_let_go = True
         request = locks_pb2.ReleaseLockRequest(
             namespace=self._context.namespace,
             name=fence.lock,

@@ -70,6 +70,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._facade import blocks
     from holdfast._facade.backlog import Backlog
     from holdfast.changesources import AnyFence, Fence
     from holdfast.exclusive import Creator
@@ -138,10 +139,10 @@ def deferred_of(future: Future[T], undo: Callable[[T], object] | None = None) ->
     return deferred
 
 
-async def _left(leave: Callable[..., Future[None]], kind: object) -> None:
+async def _left(leave: Callable[[blocks.Failure], Future[None]], kind: blocks.Failure) -> None:
     """Ends a block. It always waits, so that the callbacks that follow run without its grant."""
     try:
-        leaving = leave(is_failing=kind is not None)
+        leaving = leave(kind)
     except Exception:
         await deferred_of(task.done(None))
         raise
@@ -481,7 +482,7 @@ class HeldClaim(ClaimFacade):
         self._blocks.enter()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
+    async def __aexit__(self, kind: blocks.Failure, *_: object) -> None:
         await _left(self._blocks.leave, kind)
 
 
@@ -503,7 +504,7 @@ class HeldLock(LockFacade):
         self._blocks.enter()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
+    async def __aexit__(self, kind: blocks.Failure, *_: object) -> None:
         await _left(self._blocks.leave, kind)
 
 
@@ -561,7 +562,7 @@ class NamedLock(NamedLockFacade):
         self._begin_block(await _or_undone(acquiring, _named_lock.Acquisition.give_up))
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
+    async def __aexit__(self, kind: blocks.Failure, *_: object) -> None:
         await _left(self._end_block, kind)
 
 

@@ -5,7 +5,8 @@ The modules, from the caller to the wire:
 - ``engine``: reads, writes and streams. ``runtime`` holds its per-process state.
 - ``paging``: reads a list one page ahead.
 - ``pending``, ``session``: numbered writes.
-- ``fences``: what a write carries. ``grants`` and ``scope`` have the claims and locks around it.
+- ``fences``: what a write carries. ``grants`` and ``scope`` have the claims and locks around it,
+  and ``lapses`` has those that the process has lost.
 - ``attempts``: tries one call on any node until its deadline. ``hedge`` times parallel attempts.
   ``plans`` encodes and sends one.
 - ``level``: keeps a request from a cluster that would ignore a part of it.

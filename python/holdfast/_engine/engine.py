@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Req, Res
-from holdfast._engine import arguments, grants, task
+from holdfast._engine import arguments, grants, lapses, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
 from holdfast._engine.promise import FullPromise
@@ -64,6 +64,8 @@ class Engine:
 
     takes_any_name = False
     """Whether stray names are passed on instead of refused. Set it before the first call."""
+    has_net = True
+    """Whether its writes carry the grants of ``lapses``. Set it before the first call."""
 
     def __init__(
         self,
@@ -280,6 +282,7 @@ class Engine:
                 self.endpoints, self.session_idle, other, parent, self.credential, self._grants
             )
             made.takes_any_name = self.takes_any_name if other is None else other.takes_any_name
+            made.has_net = self.has_net if other is None else other.has_net
             runtime = self._runtimes.setdefault(pid, made)
         return runtime
 
@@ -287,6 +290,7 @@ class Engine:
         runtime = self._runtimes.get(os.getpid())
         if runtime is None:
             return
+        lapses.here().note_close(self, namespace)
         await runtime.ends.run(namespace, deadline)
         # Leases of other namespaces continue and keep their session.
         others = [] if runtime.ends else list(self._for_leases.values())

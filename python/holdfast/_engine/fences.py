@@ -1,29 +1,36 @@
 """The fences of a write: its *explicit* ones, and those of all grants that it runs under.
 
 A write is any request with the field ``fences``. But a commit that only compares is a read, and
-inherits nothing.
+inherits nothing. Beside its explicit fences, a write carries:
+
+1. the grants of the environment and of its ``scope``, unless they are dropped;
+2. one grant of ``lapses``, if it has no explicit fence and no grant of its scope.
+
+It omits an inherited grant that has ended, if it carries a newer one of the same name. It also
+omits those of unrelated clusters, and below feature level 8 those of other namespaces.
 
 Invariants:
 - The list is chosen when the write is numbered, because only the session tells the cluster. All
   attempts under that number have the same list.
-- A fence that is both explicit and inherited counts as explicit, so it is never dropped.
+- A fence that is both explicit and inherited counts as explicit, so it is never omitted.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, Union, cast
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Union, cast
 
 from holdfast._call import Req
+from holdfast._engine.grants import WAY_OUT, Held
+from holdfast._wire.common_pb2 import Fence
 from holdfast._wire.state_pb2 import CommitStateRequest
 from holdfast._wire.stm_pb2 import CommitRequest
-from holdfast.errors import Reason, SourceRemoved, StaleFence
+from holdfast.errors import Reason, StaleFence, stale_kind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from holdfast._engine.grants import Grant
     from holdfast._engine.pool import Pool
-    from holdfast._wire.common_pb2 import Fence
     from holdfast.changesources import AnyFence
     from holdfast.errors import Refused
 
@@ -31,22 +38,33 @@ if TYPE_CHECKING:
     """The fences that a program has named: one, several or none."""
 
 
+class Around(NamedTuple):
+    """The grants that a write may get, in any cluster and namespace."""
+
+    inherited: Sequence[Grant]
+    lapsed: Sequence[Grant]
+
+
+class Target(NamedTuple):
+    """The cluster that a write goes to."""
+
+    cluster: str
+    pool: Pool
+    takes_foreign: bool
+    """Whether it checks the fences of other namespaces, and of the clusters that it succeeds."""
+
+
 class Fenced(Generic[Req]):
-    """A request with the fences of these grants. The caller's request is not changed."""
+    """A request with the fences that it inherits. The caller's request is not changed."""
 
-    __slots__ = ("_given", "_grants", "request")
+    __slots__ = ("_choice", "_given", "request")
 
-    def __init__(self, given: Req, inherited: Sequence[Grant] = ()) -> None:
-        self._given = given
-        self._grants = inherited
-        self.request = given
-        if inherited:
+    def __init__(self, given: Req, choice: Choice | None = None) -> None:
+        self._given = self.request = given
+        self._choice = choice
+        if choice is not None and choice.carried:
             self.request = _copy(given)
-            cast("Any", self.request).fences.extend([one.fence for one in inherited])
-
-    def without_dropped(self) -> Fenced[Req]:
-        """Returns the request for another number."""
-        return Fenced(self._given, [one for one in self._grants if not one.is_dropped])
+            cast("Any", self.request).fences.extend(choice.carried.values())
 
     def refused(self, refusal: Refused) -> tuple[Fence, Grant | None] | None:
         """The fence that a refusal is about, if any, with its grant unless it is explicit."""
@@ -55,14 +73,116 @@ class Fenced(Generic[Req]):
             fences = [fences[int(fields["nth"])]]
         elif refusal.reason == Reason.UNKNOWN_CHANGE_SOURCE:
             # This refusal has no position, only the id.
-            fences = [
-                one for one in fences if str(one.changesource_id) == fields["changesource_id"]
-            ]
+            source = fields["changesource_id"]
+            fences = [it for it in fences if str(it.changesource_id) == source and not it.namespace]
         else:
             return None
         if not fences:
             return None
-        return fences[0], next((one for one in self._grants if one.fence == fences[0]), None)
+        carried = {} if self._choice is None else self._choice.carried
+        return fences[0], next((one for one in carried if carried[one] == fences[0]), None)
+
+    def without(self, grant: Grant) -> Fenced[Req] | None:
+        """Returns the request for another number; None if that would carry this grant again."""
+        choice = cast("Choice", self._choice).again()
+        return None if grant in choice.carried else Fenced(self._given, choice)
+
+    def explained(self, refusal: Refused, fence: Fence, grant: Grant | None) -> StaleFence:
+        """The error for the refusal of a fence."""
+        if self._choice is None:
+            return _error(refusal, is_open=False)
+        if grant is not None:
+            return self._choice.explained(refusal, grant)
+        around = self._choice.around
+        is_open = any(
+            it.fence == fence and it.is_open for it in (*around.inherited, *around.lapsed)
+        )
+        return _error(refusal, is_open=is_open)
+
+
+class Choice:
+    """The grants that a write carries, by what the process knows now.
+
+    Raises:
+        StaleFence: the cluster has replaced that of a grant.
+    """
+
+    def __init__(self, request: Any, around: Around, target: Target) -> None:
+        self.around = around
+        self._request = request
+        self._target = target
+        self._namespace: str = request.namespace or "default"
+        explicit = _listed(request)
+        found = [one for one in around.inherited if not one.is_dropped and self._concerns(one)]
+        if around.lapsed and not explicit and not any(isinstance(one, Held) for one in found):
+            lapsed = filter(self._concerns, around.lapsed)
+            found += sorted(lapsed, key=lambda one: one.namespace != self._namespace)[:1]
+        tokens = [((self._namespace, it.lock, it.changesource_id), it.token) for it in explicit]
+        tokens += [(one.name, one.fence.token) for one in found if one.cluster == target.cluster]
+        self.carried: dict[Grant, Fence] = {}
+        for grant in found:
+            if not self._is_replaced(grant, tokens):
+                fence = self._fence_of(grant)
+                if fence not in explicit and fence not in self.carried.values():
+                    self.carried[grant] = fence
+
+    def again(self) -> Choice:
+        """Chooses anew for the same write."""
+        return Choice(self._request, self.around, self._target)
+
+    def explained(self, refusal: Refused, grant: Grant) -> StaleFence:
+        """The error for the refusal of a grant, with its origin and the way out."""
+        origin = grant.origin
+        if grant.namespace != self._namespace:
+            origin = f"{origin} in namespace {grant.namespace}"
+        advice = grant.advice
+        if isinstance(grant, Held) and grant not in self.around.inherited:
+            advice = f"all threads carry that lost fence until {grant.open_until}; {WAY_OUT}"
+        parts = (refusal.message, f"the fence was inherited from {origin}", advice)
+        kind = stale_kind(refusal.reason, is_open=grant.is_open)
+        fields = {**refusal.fields, "inherited_from": origin}
+        return kind(refusal.reason, "; ".join(filter(None, parts)), fields, refusal.header)
+
+    def _concerns(self, grant: Grant) -> bool:
+        target = self._target
+        if grant.namespace != self._namespace and not target.takes_foreign:
+            return False
+        if grant.cluster == target.cluster:
+            return True
+        # If the cluster cannot decide about a daemon, only its id shows whether it is related.
+        may_be_related = target.takes_foreign or _are_kin(grant.cluster, target.cluster)
+        is_unrelated = grant.is_detached and not may_be_related
+        return not is_unrelated and self._common_endpoint(grant) is not None
+
+    def _is_replaced(self, grant: Grant, tokens: list[tuple[tuple[str, str, int], int]]) -> bool:
+        own = grant.fence.token
+        others = [token for name, token in tokens if name == grant.name and token != own]
+        if not others or grant.cluster != self._target.cluster:
+            # A restore may lower the tokens, but all grants of the present cluster are newer.
+            return bool(others)
+        return max(others) > own and grant.has_ended
+
+    def _fence_of(self, grant: Grant) -> Fence:
+        cluster, fence = self._target.cluster, grant.fence
+        if grant.cluster == cluster and grant.namespace == self._namespace:
+            return fence
+        fence = _copy(fence)
+        if grant.namespace != self._namespace:
+            fence.namespace = grant.namespace
+        if grant.cluster != cluster:
+            # Only a daemon could go on, if its lock was released or the cluster is unrelated.
+            if not (grant.is_detached and self._target.takes_foreign):
+                reason = Reason.LOCK_LOST if fence.lock else Reason.STALE_FENCE
+                address = self._common_endpoint(grant)
+                message = f"cluster {cluster} has replaced cluster {grant.cluster} at {address}"
+                raise self.explained(StaleFence(reason, message), grant)
+            fence.cluster_id = grant.cluster
+        return fence
+
+    def _common_endpoint(self, grant: Grant) -> str | None:
+        theirs = set(map(_plain, grant.endpoints))
+        addresses = (one.address for one in self._target.pool.in_order())
+        return next((one for one in addresses if _plain(one) in theirs), None)
 
 
 def joined(*parts: Explicit) -> Explicit:
@@ -80,34 +200,24 @@ def put(request: Any, explicit: Explicit) -> None:
         request.fences.extend(wire)
 
 
-def inherited(request: Any, around: Iterable[Grant], cluster: str, pool: Pool) -> list[Grant]:
-    """The grants whose fences a request gets in this cluster.
-
-    Raises:
-        StaleFence: this cluster has replaced that of a grant.
-    """
-    if not _is_write(request):
-        return []
-    namespace, fences, found = request.namespace or "default", _listed(request), []
-    for grant in around:
-        if grant.namespace != namespace or grant.is_dropped:
-            continue
-        if grant.cluster != cluster:
-            _check_not_replaced(grant, cluster, pool)
-        elif grant.fence not in fences:
-            fences.append(grant.fence)
-            found.append(grant)
-    return found
+def is_write(request: Any) -> bool:
+    """Whether a request inherits fences."""
+    if isinstance(request, CommitRequest):
+        return bool(request.writes)
+    if isinstance(request, CommitStateRequest):
+        return any(not step.HasField("expect_revision") for step in request.steps)
+    return "fences" in request.DESCRIPTOR.fields_by_name
 
 
-def explained(refusal: Refused, grant: Grant | None) -> StaleFence:
-    """The error for the refusal of a fence, with its origin if it was inherited."""
-    kind = StaleFence if isinstance(refusal, StaleFence) else SourceRemoved
-    message, fields = refusal.message, refusal.fields
-    if grant is not None:
-        message = f"{message}; the fence was inherited from {grant.origin}"
-        fields = {**fields, "inherited_from": grant.origin}
-    return kind(refusal.reason, message, fields, refusal.header)
+def has_foreign(request: Any, around: Around, cluster: str) -> bool:
+    """Whether the fences of a write depend on ``Target.takes_foreign``."""
+    place = (cluster, request.namespace or "default")
+    return any((it.cluster, it.namespace) != place for it in (*around.inherited, *around.lapsed))
+
+
+def _error(refusal: Refused, *, is_open: bool) -> StaleFence:
+    kind = stale_kind(refusal.reason, is_open=is_open)
+    return kind(refusal.reason, refusal.message, refusal.fields, refusal.header)
 
 
 def _each(explicit: Explicit) -> tuple[AnyFence, ...]:
@@ -121,21 +231,9 @@ def _listed(request: Any) -> list[Fence]:
     return [*fences, request.fence] if "fence" in names and request.HasField("fence") else fences
 
 
-def _is_write(request: Any) -> bool:
-    if isinstance(request, CommitRequest):
-        return bool(request.writes)
-    if isinstance(request, CommitStateRequest):
-        return any(not step.HasField("expect_revision") for step in request.steps)
-    return "fences" in request.DESCRIPTOR.fields_by_name
-
-
-def _check_not_replaced(grant: Grant, cluster: str, pool: Pool) -> None:
-    theirs = set(map(_plain, grant.endpoints))
-    common = [one.address for one in pool.in_order() if _plain(one.address) in theirs]
-    if common and not grant.is_detached:
-        reason = Reason.LOCK_LOST if grant.fence.lock else Reason.STALE_FENCE
-        message = f"cluster {cluster} has replaced cluster {grant.cluster} at {common[0]}"
-        raise explained(StaleFence(reason, message), grant)
+def _are_kin(one: str, other: str) -> bool:
+    """Whether two clusters stem from a recovery or a fork, which keep an id's last part."""
+    return len(one) == len(other) == 36 and one[-8:] == other[-8:]
 
 
 def _plain(address: str) -> str:

@@ -1,7 +1,7 @@
 """The *grants* under which code runs: claims and locks whose fences its writes inherit.
 
 ``holdfast lock`` and ``changesource claim`` list theirs in ``HOLDFAST_GRANTS``, outermost first.
-Those of ``with`` blocks and turns are in ``scope``. ``fences`` puts both on a write.
+Those of ``with`` blocks and turns are in ``scope`` and ``lapses``. ``fences`` puts them on a write.
 
 A lock of the environment is *detached* while this process is outside the session of its command, as
 a daemon is. It is dropped once its holder has released it, but never if it was lost.
@@ -24,11 +24,14 @@ from holdfast.errors import BadRequest, Reason
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from contextvars import Token
 
-    from holdfast._engine.context import Context
+    from holdfast._engine.engine import Engine
+    from holdfast._engine.life import Life
     from holdfast.errors import Refused
 
 VARIABLE = "HOLDFAST_GRANTS"
+WAY_OUT = "a write that needs no owner can use `with holdfast.unfenced():`"
 
 
 class Grant:
@@ -41,14 +44,16 @@ class Grant:
         origin: its name in messages.
     """
 
-    block: object = None
-    """The object whose ``with`` block has it."""
+    was_refused = False
+    """Whether the cluster has refused its fence."""
 
     def __init__(self, cluster: str, namespace: str, fence: Fence, origin: str) -> None:
         self.cluster = cluster
         self.namespace = namespace or "default"
         self.fence = fence
         self.origin = origin
+        self.name = (self.namespace, fence.lock, fence.changesource_id)
+        """What all grants of its lock or change source have in common."""
         self._is_dropped = False
 
     @property
@@ -62,9 +67,24 @@ class Grant:
         return False
 
     @property
+    def has_ended(self) -> bool:
+        """Whether this process knows that it is no longer held."""
+        return self.was_refused
+
+    @property
+    def is_open(self) -> bool:
+        """Whether this program has got it, and has not let go of it. It may be lost."""
+        return False
+
+    @property
     def is_dropped(self) -> bool:
-        """Whether writes no longer inherit it. That is final."""
+        """Whether writes no longer inherit it."""
         return self._is_dropped
+
+    @property
+    def advice(self) -> str:
+        """Why a refused write has inherited it, and the way out; empty if that is obvious."""
+        return WAY_OUT
 
     async def drop_if_released(self, refusal: Refused) -> None:
         """Drops it if this refusal of its fence shows only that the code has outlived it."""
@@ -104,15 +124,33 @@ class Inherited(Grant):
 
 
 class Held(Grant):
-    """A grant that this program has got, through a context that is bound to its cluster."""
+    """A grant that this program has got. ``_lease.held_grant`` has its kinds."""
 
-    def __init__(self, context: Context, fence: Fence, origin: str) -> None:
-        super().__init__(context.cluster or "", context.namespace, fence, origin)
-        self._engine = context.engine
+    life: Life
+    block: object = None
+    """The object whose ``with`` block has it."""
+    entrance: Token[None] | None = None
+    """Identifies the context that has begun its block, while that still has it; see ``scope``."""
+    is_left = False
+    """Whether its block or turn is over."""
 
     @property
-    def endpoints(self) -> Sequence[str]:
-        return [one.address for one in self._engine.runtime.pool.in_order()]
+    def is_permanent(self) -> bool:
+        """Whether its block or turn is over, and it will never be dropped."""
+        return self.is_left
+
+    @property
+    def lasts_until(self) -> float:
+        """A time on CLOCK_BOOTTIME before which it does not expire."""
+        raise NotImplementedError
+
+    @property
+    def open_until(self) -> str:
+        """What the program must do to take it out of the net, for messages."""
+        raise NotImplementedError
+
+    def note_close(self, engine: Engine, namespace: str | None) -> None:
+        """Called when any client is closed, for one namespace or for all."""
 
 
 def is_released(refusal: Refused) -> bool:

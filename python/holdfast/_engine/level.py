@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 KNOWN = 8
 """The highest level that the client uses."""
 FENCE_NAMESPACES = 8
-"""A fence can name its namespace."""
+"""A fence can name its namespace and its cluster."""
 ADDS = 8
 """A step of a commit can add, and can keep a lifetime."""
 PREFIX_DELETES = 8
@@ -62,7 +62,8 @@ def needed(request: Any) -> int:
     ):
         return ADDS
     fences = [*getattr(request, "fences", ()), getattr(request, "fence", None)]
-    return FENCE_NAMESPACES if any(getattr(fence, "namespace", "") for fence in fences) else 0
+    is_foreign = any(it is not None and (it.namespace or it.cluster_id) for it in fences)
+    return FENCE_NAMESPACES if is_foreign else 0
 
 
 def upgrade_pending(header: ResponseHeader) -> Refused:

@@ -6,7 +6,7 @@ Invariants:
 - All attempts of a resend are marked as resent, so the write is applied once, whatever happened to
   earlier attempts.
 - A write gets another number only after a refusal that holds for all its attempts: that of a fence
-  which is then dropped.
+  which it then omits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import os
 from typing import TYPE_CHECKING, Generic
 
 from holdfast._call import Req, Res
-from holdfast._engine import answer, attempts, fences, task
+from holdfast._engine import answer, attempts, task
 from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.plans import Write
@@ -128,20 +128,20 @@ class Pending(Generic[Req, Res]):
                 if error.is_session_gone:
                     session.mark_gone()
                     raise _expired(session.id, error) from error
-                if not isinstance(error, Refused) or not await self._drop_fence(error, deadline):
+                if not isinstance(error, Refused) or not await self._omit_fence(error, deadline):
                     raise
             else:
                 self._seq.decide(was_carried_out=True)
                 return response
             self._seq = await runtime.number(self._call, deadline, session.cluster)
-            self._fenced, self._may_have_left = self._fenced.without_dropped(), False
+            self._may_have_left = False
             self._seq.session.give_up_with(self, self._seq)
 
-    async def _drop_fence(self, refusal: Refused, deadline: Deadline) -> bool:
-        """Drops the fence that was refused. Returns False if the refusal has another cause.
+    async def _omit_fence(self, refusal: Refused, deadline: Deadline) -> bool:
+        """Omits the fence that was refused. Returns False if the refusal has another cause.
 
         Raises:
-            StaleFence: the fence cannot be dropped.
+            StaleFence: the write must keep that fence.
         """
         refused = self._fenced.refused(refusal)
         if refused is None:
@@ -150,11 +150,13 @@ class Pending(Generic[Req, Res]):
         if fence.changesource_id:
             self._runtime.note_stale(fence.changesource_id, fence.token)
         if grant is not None:
+            grant.was_refused = True
             with contextlib.suppress(TimeoutError):
                 await task.within(deadline.remaining(), task.start(grant.drop_if_released(refusal)))
-        if grant is None or not grant.is_dropped:
-            raise fences.explained(refusal, grant) from None
-        return True
+            if (fenced := self._fenced.without(grant)) is not None:
+                self._fenced = fenced
+                return True
+        raise self._fenced.explained(refusal, fence, grant) from None
 
 
 def _expired(session_id: int, error: HoldfastError) -> SessionExpired:

@@ -9,12 +9,12 @@ import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from holdfast._call import Res
-from holdfast._engine import attempts, clock, fences, level, loop, rpc, stray, task
+from holdfast._engine import attempts, clock, fences, lapses, level, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Run
 from holdfast._engine.ending import Ends
 from holdfast._engine.endpoint import ConnectError
-from holdfast._engine.fences import Fenced
+from holdfast._engine.fences import Around, Choice, Fenced, Target
 from holdfast._engine.pending import Pending
 from holdfast._engine.plans import Plan, Unary, header_of
 from holdfast._engine.pool import Pool
@@ -83,6 +83,8 @@ class Runtime:
         self.ends = Ends()
         self.takes_any_name = False
         """See ``Engine.takes_any_name``."""
+        self.has_net = True
+        """See ``Engine.has_net``."""
         # The stray namespaces that were found to exist. They stay usable when they become empty.
         self._found: set[str] = set() if connected_as is None else connected_as._found
         self.on_stale_fence: set[Callable[[int, int], None]] = (
@@ -91,11 +93,17 @@ class Runtime:
         """Called with the change source and the token of a refused fence, before the writer is."""
         self._token_changes = self.pool.token_changes
         self._grants = inherited
+        self._lapses = lapses.here()
 
-    def grants_around(self) -> Sequence[Grant]:
-        """The grants that the running coroutine is under, in any cluster and namespace."""
+    def grants_around(self) -> Around | None:
+        """The grants that the writes of the running coroutine may get, if there are any."""
         scope = task.running_scope
-        return (*self._grants, *scope.grants) if scope.has_environment else scope.grants
+        if not scope.has_environment:
+            return Around(scope.grants, ()) if scope.grants else None
+        lapsed = self._lapses.now() if self.has_net else ()
+        if self._grants or scope.grants or lapsed:
+            return Around((*self._grants, *scope.grants), lapsed)
+        return None
 
     def is_other_cluster(self, cluster: str | None) -> bool:
         """Whether a call bound to this cluster can never be carried out."""
@@ -164,14 +172,25 @@ class Runtime:
         except Unavailable as error:
             raise before_sending(error) from None
         seq = await self.number(call, deadline, cluster)
-        inherited: Sequence[Grant] = ()
-        if around := self.grants_around():
+        choice = None
+        if (around := self.grants_around()) is not None and fences.is_write(request):
             try:
-                inherited = fences.inherited(request, around, seq.session.cluster, self.pool)
-            except Refused:
+                choice = await self._choose(request, around, seq.session.cluster, deadline)
+            except BaseException:
                 seq.decide(was_carried_out=False)
                 raise
-        return Pending(self, call, Fenced(request, inherited), seq, deadline.remaining())
+        return Pending(self, call, Fenced(request, choice), seq, deadline.remaining())
+
+    async def _choose(
+        self, request: Message, around: Around, cluster: str, deadline: Deadline
+    ) -> Choice:
+        takes_foreign = False
+        if fences.has_foreign(request, around, cluster):
+            try:
+                takes_foreign = await self.has_level(level.FENCE_NAMESPACES, deadline)
+            except Unavailable as error:
+                raise before_sending(error) from None
+        return Choice(request, around, Target(cluster, self.pool, takes_foreign))
 
     async def number(self, call: Call[Req, Res], deadline: Deadline, cluster: str | None) -> Seq:
         """Allots the number of a write."""

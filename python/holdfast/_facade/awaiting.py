@@ -9,8 +9,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast._engine import task
-from holdfast._facade import block_grant
+from holdfast._engine import scope, task
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
     ClientFacade,
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from holdfast import state, transfer  # noqa: F401 - `state` is in a quoted base class
+    from holdfast._facade.blocks import Failure
     from holdfast.changesources import Fence
     from holdfast.follow import Batch
     from holdfast.watch import Change
@@ -116,21 +116,23 @@ class AsyncLease(Awaiting, LeaseFacade):
                 program noticing.
             RuntimeError: another block of this lease owns it or waits for it.
         """
-        held = await self._or_undone(self._owning.own(changesource_id), self._owning.forgo)
-        is_failing = True
+        held, grant = await self._or_undone(self._owning.own(changesource_id), self._owning.forgo)
+        failure = None
         try:
-            block_grant.enter(held, held)
+            scope.enter(grant, held)
             yield held.fence
-            is_failing = False
+        except BaseException as error:
+            failure = type(error)
+            raise
         finally:
-            await self._outcome(self._owning.disown(held, is_failing=is_failing))
+            await self._outcome(self._owning.disown(held, grant, failure))
 
     async def __aenter__(self: Lease) -> Lease:
         self._blocks.enter()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await self._outcome(self._blocks.leave(is_failing=kind is not None))
+    async def __aexit__(self, kind: Failure, *_: object) -> None:
+        await self._outcome(self._blocks.leave(kind))
 
 
 class AsyncClient(Awaiting, ClientFacade):

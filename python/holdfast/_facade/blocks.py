@@ -5,45 +5,40 @@ Invariants:
   that it uses.
 - A block whose lease was lost raises at its end, unless the program has seen the loss or another
   exception is in flight. A lease that the program ended itself is not lost.
-- The block of a lock or a claim fences the writes in it; see ``block_grant``.
+- The block of a lock or a claim fences the writes in it; see ``_lease.held_grant``.
 - Cancelling the end of a block stops only the wait for the cluster's answer.
 """
 
 from __future__ import annotations
 
-import functools
 import logging
 import threading
-import weakref
-from itertools import chain
-from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Optional
 
 from holdfast._engine import scope, task
 from holdfast._engine.task import wait
-from holdfast._facade import block_grant
+from holdfast._lease.held_grant import BlockGrant
 from holdfast.errors import ClaimEnded, HoldfastError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from concurrent.futures import Future
 
     from holdfast._lease.holding import Holding
     from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder
-    from holdfast.locks import HeldLock
 
 log = logging.getLogger("holdfast")
 
-Method = TypeVar("Method", bound=Callable[..., Any])
+Failure = Optional[type[BaseException]]
+"""The exception with which a block ends, if any."""
 
 
 class Blocks:
     """The blocks of one lease or claim. Thread-safe."""
 
-    def __init__(self, lease: Holding[Any], held: HeldLock | HeldClaim | None = None) -> None:
+    def __init__(self, lease: Holding[Any], grant: BlockGrant | None = None) -> None:
         self._lease = lease
-        self._held = held
+        self._grant = grant
         # One entry at most: `setdefault` lets only one of several threads in.
         self._entered: dict[None, object] = {}
 
@@ -54,24 +49,8 @@ class Blocks:
             LeaseLost: the lease has ended.
             RuntimeError: another block has begun, and would end the lease while this one runs.
         """
-        next(self._waiting(None))
-
-    def entrance(self, result: object) -> Callable[[], Any]:
-        """Returns :meth:`enter` as a built-in function with this result; see ``uninterrupted``."""
-        make = functools.partial(self._waiting, weakref.ref(result))
-        # Each call takes a generator. The first one is ready, and the others are for mistakes.
-        return map(next, chain([make()], iter(make, None))).__next__
-
-    def _waiting(self, result: Callable[[], object] | None) -> Iterator[object]:
-        steps = self._steps(result)
-        next(steps)
-        return steps
-
-    def _steps(self, result: Callable[[], object] | None) -> Iterator[object]:
-        """Waits inside its ``try``. The next step begins the block, and yields the result."""
         own = object()
         try:
-            yield None
             self._lease.check()
             if self._entered.setdefault(None, own) is not own:
                 raise RuntimeError(
@@ -79,34 +58,31 @@ class Blocks:
                     "end; to take turns, use client.locks.lock()"
                 )
             self._lease.user = threading.get_ident()
-            if self._held is not None:
-                block_grant.enter(self, self._held)
-            entered = None if result is None else result()
-        except GeneratorExit:
-            raise  # The program uses no block.
+            if self._grant is not None:
+                scope.enter(self._grant, self._lease)
         except BaseException:
             # A signal handler may have raised. The block then never exits, so free the lease here.
             if self._entered.setdefault(None, own) is own:
-                self.give_up()
+                self.give_up(None)
             raise
-        yield entered
 
-    def leave(self, *, is_failing: bool) -> Future[None]:
+    def leave(self, failure: Failure) -> Future[None]:
         """Ends the lease. The future is done when the cluster has answered.
 
-        With ``is_failing``, nothing is raised.
+        With a ``failure``, nothing is raised.
 
         Raises:
             LeaseLost: the lease was lost, and the program has not seen that.
         """
-        was_live = self.give_up()
+        was_live, is_failing = self.give_up(failure), failure is not None
         if not was_live and not is_failing:
             self._lease.check_unseen()
         return task.hand_over(lambda: self._left(was_live=was_live, is_failing=is_failing))
 
-    def give_up(self) -> bool:
+    def give_up(self, failure: Failure) -> bool:
         """Ends the block and the lease, without waiting. Returns whether that was still live."""
-        scope.leave(self)
+        if self._grant is not None:
+            self._grant.leave(failure)
         return self._lease.give_up()
 
     async def _left(self, *, was_live: bool, is_failing: bool) -> None:
@@ -119,18 +95,6 @@ class Blocks:
                 raise
 
 
-def uninterrupted(method: Method) -> Method:
-    """Replaces an ``__enter__`` that only calls ``self._enter``, a :meth:`Blocks.entrance`.
-
-    A signal handler can raise as any Python function starts, before its first ``try``, and a lock
-    that is already held would stay so. The replacement runs no Python code until it has resumed a
-    generator inside its ``try``.
-    """
-    # The wrapper caches nothing. It is there because it is built in, and binds as a method.
-    built_in = functools.lru_cache(maxsize=0)(methodcaller("_enter"))
-    return cast("Method", functools.update_wrapper(built_in, method))
-
-
 class OwningBlocks:
     """The ``owning`` blocks of one lease. Only the loss of the lease makes their end raise."""
 
@@ -138,7 +102,7 @@ class OwningBlocks:
         self._lease = lease
         self._owned: set[int] = set()
 
-    async def own(self, changesource_id: int) -> HeldClaim:
+    async def own(self, changesource_id: int) -> tuple[HeldClaim, BlockGrant]:
         """Begins an ``owning`` block: waits in the queue for a change source.
 
         Raises:
@@ -151,19 +115,23 @@ class OwningBlocks:
             )
         self._owned.add(changesource_id)
         try:
-            return await self._lease.hold_claim(changesource_id)
+            held = await self._lease.hold_claim(changesource_id)
         except BaseException:
             self._owned.remove(changesource_id)
             raise
+        return held, BlockGrant(held, held, self._lease, held.fence)
 
-    def forgo(self, held: HeldClaim) -> None:
+    def forgo(self, owned: tuple[HeldClaim, BlockGrant]) -> None:
         """Undoes :meth:`own` for a block that never began."""
+        held, grant = owned
+        grant.leave(None)
         self._owned.discard(held.fence.changesource_id)
         self._lease.forgo(held)
 
-    def disown(self, held: HeldClaim, *, is_failing: bool) -> Future[None]:
+    def disown(self, held: HeldClaim, grant: BlockGrant, failure: Failure) -> Future[None]:
         """Ends a block; raises as :meth:`Blocks.leave`, but through the future."""
-        scope.leave(held)
+        grant.leave(failure)
+        is_failing = failure is not None
 
         async def shielded() -> None:
             await wait(task.follow(task.start(self._disown(held, is_failing=is_failing))))

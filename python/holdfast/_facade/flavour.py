@@ -20,10 +20,10 @@ from holdfast._engine.context import Context
 from holdfast._engine.credential import path_of
 from holdfast._engine.engine import Engine
 from holdfast._engine.environment import chosen_namespace, endpoints_of
-from holdfast._facade import block_grant
 from holdfast._facade.backlog import Backlog
 from holdfast._facade.blocks import Blocks, OwningBlocks
 from holdfast._lease import named_lock as _named_lock
+from holdfast._lease.held_grant import BlockGrant
 from holdfast._standby import turn as _turn
 from holdfast._standby.background import Background
 from holdfast.errors import LeaseLost
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Concatenate, ParamSpec
 
+    from holdfast._facade.blocks import Failure
     from holdfast._lease.holding import Holding
     from holdfast.changesources import Fence, LockFence
     from holdfast.instance import Instance
@@ -129,6 +130,7 @@ def give_up(granted: LeaseFacade | LockFacade | ClaimFacade) -> None:
 
 def forgo(granted: ClaimFacade) -> None:
     """Undoes a claim that did not reach its caller."""
+    granted._core.is_let_go = True
     granted._core.lease.forgo(granted._core)
 
 
@@ -201,7 +203,7 @@ class ClaimFacade(_Leased[held_claim.HeldClaim]):
 
     def __init__(self, core: held_claim.HeldClaim) -> None:
         super().__init__(core)
-        self._blocks = Blocks(core, core)
+        self._blocks = Blocks(core, BlockGrant(self, core, core.lease, core.fence))
 
     @property
     def _lease(self) -> held_claim.HeldClaim:
@@ -218,7 +220,7 @@ class LockFacade(_Leased[locks.HeldLock]):
 
     def __init__(self, core: locks.HeldLock) -> None:
         super().__init__(core)
-        self._blocks = Blocks(core.lease, core)
+        self._blocks = Blocks(core.lease, BlockGrant(self, core.lease, core.lease, core.fence))
 
     @property
     def _lease(self) -> lease.LeaseHolder:
@@ -299,11 +301,20 @@ class NamedLockFacade(_Leased[_named_lock.NamedLock]):
         holder.on_lost(call)
 
     def _begin_block(self, acquisition: _named_lock.Acquisition) -> None:
-        block_grant.enter(self._core, acquisition.held)
+        scope.enter(acquisition.grant, self._core)
 
-    def _end_block(self, *, is_failing: bool) -> Future[None]:
-        scope.leave(self._core)
-        return self._core.release(self._core.acquisition, is_failing=is_failing)
+    def _leave_block(self, failure: Failure) -> None:
+        # The block may have released the lock and acquired it again, or may end in another context.
+        for grant in reversed(scope.current().grants):
+            if isinstance(grant, BlockGrant) and grant.block is self._core and not grant.is_left:
+                grant.leave(failure)
+                return
+        if self._core.acquisition is not None:
+            self._core.acquisition.grant.leave(failure)
+
+    def _end_block(self, failure: Failure) -> Future[None]:
+        self._leave_block(failure)
+        return self._core.release(self._core.acquisition, is_failing=failure is not None)
 
 
 class TurnFacade(Facade[_turn.Turn]):

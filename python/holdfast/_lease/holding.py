@@ -29,6 +29,8 @@ class Holding(abc.ABC, Generic[T]):
         """Whether the program was told that it is lost, or has asked to be told."""
         self.is_given_up = False
         """Whether the program has ended it, before it was lost."""
+        self.is_let_go = False
+        """Whether the program has ended it, even if it was lost by then."""
         self.is_freed = False
         """Whether the cluster has confirmed that the program released it, and had not lost it."""
         self.is_ended_by_exit = False
@@ -102,6 +104,7 @@ class Holding(abc.ABC, Generic[T]):
 
     def give_up(self) -> bool:
         """Ends it, and frees it in the background; returns whether it was still live."""
+        self.is_let_go = True
         if not self.is_live:
             return False
         # Set this first: callbacks triggered by the end read it.

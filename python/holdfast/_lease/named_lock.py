@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from holdfast._engine import arguments, boottime, task
 from holdfast._lease import lock_advice as _lock_advice
+from holdfast._lease.held_grant import BlockGrant
 from holdfast.errors import HoldfastError, LeaseLost, LockTaken
 
 if TYPE_CHECKING:
@@ -128,6 +129,7 @@ class Acquisition:
 
     def __init__(self, held: HeldLock, queue: _Queue, place: task.Signal[bool]) -> None:
         self.held = held
+        self.grant = BlockGrant(self, held.lease, held.lease, held.fence)
         self.is_over = False
         self._queue = queue
         self._place = place

@@ -179,7 +179,7 @@ class Candidate:
         log.info("master %s stands by for %s", given.master, given.source)
         claim = await lease.guard(lease.claims.hold(source, self._note_queued))
         self.note(StandbyStatus.STANDING_BY)
-        turn = self.turn = Turn(context, claim, given.master, given.on_overdue)
+        turn = self.turn = Turn(context, claim, given.source, given.master, given.on_overdue)
         await turn.begin()
         log.info("master %s owns %s (fence %d)", given.master, given.source, claim.fence.token)
         return turn

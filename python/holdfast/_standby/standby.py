@@ -204,7 +204,7 @@ class Run(Generic[T]):
         else:
             self._note_return(turn)
         finally:
-            turn.is_working = False
+            turn.is_working, turn.grant.is_left = False, True
         if self._cancellation is not None:
             raise self._cancellation
 

@@ -20,10 +20,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Callable, TypeVar, cast
 
-from holdfast._engine import arguments, boottime, grants, loop, task
+from holdfast._engine import arguments, boottime, loop, task
 from holdfast._engine.context import Context
 from holdfast._engine.life import Loss
 from holdfast._lease import keeper as _keeper
+from holdfast._lease.held_grant import TurnGrant
 from holdfast._standby import stop_schedule
 from holdfast._standby.moves import MoveListener
 from holdfast.errors import Applied, ClaimEnded, NotApplied, OutcomeUnknown, Reason
@@ -56,6 +57,7 @@ class Turn:
         self,
         context: Context,
         claim: HeldClaim,
+        source: str,
         master: str,
         on_overdue: Callable[[], object] | None,
     ) -> None:
@@ -83,9 +85,8 @@ class Turn:
         engine, seconds = context.engine.for_writes_of(ttl), max(context.call_seconds, ttl)
         own = _TurnContext(engine, context.namespace, seconds, claim.lease.context.cluster, self)
         self.state = State(own, claim.fence)
-        self.grant = grants.Held(
-            claim.lease.renewer, claim.fence.to_wire(), f"the turn of {master}"
-        )
+        origin = f"the turn of {master} at change source {source}"
+        self.grant = TurnGrant(claim, claim.lease, claim.fence, origin)
         """What the writes of the work inherit. It is never dropped."""
 
     @property

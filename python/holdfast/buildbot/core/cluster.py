@@ -155,6 +155,8 @@ class Cluster:
         # Names are Buildbot's. If a site had to change one, its old and new masters would each
         # get their own lock or change source.
         self.client.engine.takes_any_name = True
+        # A lock that the site's own code has lost must not stop the master's writes.
+        self.client.engine.has_net = False
         self._settings = settings
         self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
         # Problems with the file are reported here, when the master starts.

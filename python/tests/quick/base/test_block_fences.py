@@ -12,15 +12,14 @@ from concurrent.futures import Future
 
 import pytest
 
-from holdfast import LeaseLost, StaleFence, unfenced
+from holdfast import LeaseLost, LockLost, SourceRemoved, StaleFence, unfenced
 from holdfast.instance import Instance
 from holdfast.persistence import Object, StoreRefused, make_store
 from holdfast.stm import Store
 from tests.support.claims import Source
 from tests.support.flavours import Asyncio, Blocking, Twisted, got, in_flavours
 from tests.support.fork import start_child
-from tests.support.scale import HANG, NEVER
-from tests.support.threads import begin
+from tests.support.scale import NEVER
 
 KINDS = ["lock", "hold", "hold_claim", "owning"]
 
@@ -70,8 +69,9 @@ async def test_a_block_that_has_lost_its_grant_writes_nothing(flavour, own, oper
             take(operator, kind)
             with unfenced():
                 write(operator, 100)
-            with pytest.raises(StaleFence, match="inherited from"):
+            with pytest.raises(StaleFence, match="inherited from") as raised:
                 await got(write(own))
+            assert isinstance(raised.value, LeaseLost)
             assert operator.state.object("a", "A").get("key") == 100
         assert await got(write(own, 2)) == 2
 
@@ -87,8 +87,8 @@ def test_every_client_and_store_inherits_all_blocks(cluster, client, operator):
             Store(client).transact(lambda it: it.put("key", 1))
         with pytest.raises(StoreRefused):
             objects.save(Object("Job"))
-        write(client.in_namespace(f"{client.namespace}-other"))
-        begin(write, client).result(HANG)
+        with pytest.raises(StaleFence, match=f"lock 'job' in namespace {client.namespace}"):
+            write(client.in_namespace(f"{client.namespace}-other"))
 
 
 @in_flavours()
@@ -120,6 +120,61 @@ async def test_a_task_drops_the_grant_after_a_release_but_not_after_a_loss(flavo
             ended.set_result(None)
             with pytest.raises(StaleFence) if is_lost else contextlib.nullcontext():
                 await task
+
+
+@in_flavours()
+async def test_what_outlives_a_failed_block_is_told_why(flavour, own, client):
+    for kind in KINDS:
+        with contextlib.suppress(ZeroDivisionError):
+            async with block(flavour, own, kind):
+                left = contextvars.copy_context()
+                raise ZeroDivisionError
+        with pytest.raises(StaleFence, match=r"ended with ZeroDivisionError; .*unfenced") as raised:
+            left.run(write, client)
+        # A loop that takes its own lock again would never end.
+        assert not isinstance(raised.value, LeaseLost)
+
+
+def test_leaving_a_generators_loop_early_is_a_normal_end(client):
+    def items():
+        with client.locks.lock("job", ttl=NEVER):
+            yield
+
+    for _ in items():
+        left = contextvars.copy_context()
+        break
+    left.run(write, client)
+
+
+def test_the_refusal_of_a_blocks_own_fence_is_a_lost_lease_only_for_that_block(
+    client, operator, object_id
+):
+    source = client.changesources.find_id("s")
+    with client.hold_lease("m", Instance.random(), NEVER) as lease:
+        fence = lease.claim(source)
+        with contextlib.suppress(LeaseLost), client.locks.hold("job", ttl=NEVER) as held:
+            take(operator)
+            with pytest.raises(LockLost):
+                client.state.set(object_id, "key", b"1", fence=held.fence)
+            with pytest.raises(LockLost):
+                lease.set_fenced(object_id, "key", b"1", fence)
+        assert lease.is_live
+        lease.release(fence)
+        with pytest.raises(LeaseLost) as raised, lease.owning(source):  # noqa: PT012
+            Source(operator).take()
+            operator.removal.remove_changesource(source)
+            write(client)
+        assert isinstance(raised.value, SourceRemoved)
+
+
+def test_a_newer_grant_replaces_an_ended_one_only_in_its_own_writes(client, operator):
+    with contextlib.suppress(LeaseLost), client.locks.hold("job", ttl=NEVER):
+        take(operator)
+        with client.locks.hold("job", ttl=NEVER):
+            write(client)
+        with pytest.raises(StaleFence):
+            write(client)
+    assert write(client, 2) == 2
 
 
 @in_flavours(Asyncio)
@@ -193,8 +248,9 @@ async def test_work_and_what_outlives_it_keep_the_fence_of_the_turn(flavour, own
         return contextvars.copy_context()
 
     left = await got(own.standby("s", "m", ttl=NEVER).run(flavour.function(work)))
+    message = "the turn of m at change source s; this code has outlived that turn; .*unfenced"
     for _ in range(2):
-        with pytest.raises(StaleFence, match="inherited from the turn of m"):
+        with pytest.raises(StaleFence, match=message):
             left.run(write, client)
     assert await got(write(own, 2)) == 2
 

@@ -71,7 +71,7 @@ def write(client):
 def test_every_write_inherits(commands, client, object_id, kind):
     stale = commands.enter(commands.grant(kind, is_live=False))
     live = commands.enter(commands.grant(kind, is_live=True, unknown="is ignored"))
-    refusal = pytest.raises(StaleFence, match=f"; the fence was inherited from {ORIGINS[kind]}$")
+    refusal = pytest.raises(StaleFence, match=f"inherited from {ORIGINS[kind]}; .*unfenced")
     with stale, live:
         for key, one in VALUES.items():
             client.state.set(object_id, key, b"1")
@@ -123,21 +123,46 @@ async def test_the_first_call_of_each_flavour_inherits(flavour, commands, object
     await got(own.close())
 
 
-def test_all_grants_of_the_cluster_and_namespace_count(commands, client):
+def test_all_grants_of_the_cluster_count(commands):
     stale, live = commands.grant("claim", is_live=False), commands.grant("lock", is_live=True)
     for grants in ((stale, live), (live, stale)):
         with commands.enter(*grants) as own, pytest.raises(StaleFence, match="the claim of job"):
             write(own)
-    for elsewhere in ({"cluster": "other"}, {"namespace": "other"}):
-        with commands.enter(live, {**stale, **elsewhere}) as own:
-            write(own)
-        with commands.enter(stale, {**live, **elsewhere}) as own, pytest.raises(StaleFence):
-            write(own)
+    with commands.enter(live, {**stale, "cluster": "other"}) as own:
+        write(own)
+    with commands.enter(stale, {**live, "cluster": "other"}) as own, pytest.raises(StaleFence):
+        write(own)
+
+
+@pytest.mark.parametrize("kind", ORIGINS)
+def test_a_write_to_another_namespace_inherits(commands, client, kind):
+    stale, live = commands.grant(kind, is_live=False), commands.grant(kind, is_live=True)
+    other = f"{client.namespace}-other"
+    with commands.enter(live) as own:
+        write(own.in_namespace(other))
+    refusal = pytest.raises(StaleFence, match=f"{ORIGINS[kind]} in namespace {client.namespace};")
     with commands.enter(stale) as own:
-        other = own.in_namespace(f"{client.namespace}-other")
-        write(other)
+        with refusal:
+            write(own.in_namespace(other))
+        # A lock of the same name in the write's namespace is another lock.
+        with own.in_namespace(other).locks.hold("job", ttl=NEVER), refusal:
+            write(own.in_namespace(other))
+    if kind == "lock":
+        with commands.enter({**stale, "session": ELSEWHERE}) as daemon:
+            write(daemon.in_namespace(other))
+
+
+def test_a_newer_grant_replaces_a_lost_one_of_the_environment(commands, object_id):
+    lost = commands.grant("lock", is_live=False, is_lost=True, session=ELSEWHERE)
+    with commands.enter(lost) as own:
+        with own.locks.hold("job", ttl=NEVER):
+            assert [own.state.add(object_id, "n") for _ in range(2)] == [1, 2]
+            with pytest.raises(StaleFence):
+                own.state.set(object_id, "key", b"1", fence=LockFence("job", int(lost["fence"])))
         with pytest.raises(StaleFence):
-            write(other.in_namespace(client.namespace))
+            write(own)
+    with commands.enter(lost, commands.grant("lock", is_live=True)) as own:
+        write(own)
 
 
 def test_only_unfenced_takes_a_fence_away(commands, cluster, client, object_id):
@@ -177,14 +202,16 @@ def test_another_cluster_at_the_endpoint_of_a_grant_is_refused(commands, cluster
     there = cluster.endpoints[0].replace("127.0.0.1", "LocalHost")
     grant = commands.grant(kind, is_live=True, cluster="old", endpoints=[there])
     with commands.enter(grant) as own:
-        with pytest.raises(StaleFence, match=f"has replaced cluster old at .* {ORIGINS[kind]}$"):
-            write(own)
-        write(own.in_namespace(f"{own.namespace}-other"))
+        for namespace in (own.namespace, f"{own.namespace}-other"):
+            with pytest.raises(StaleFence, match=f"replaced cluster old at .* {ORIGINS[kind]}"):
+                write(own.in_namespace(namespace))
     with commands.enter({**grant, "endpoints": ["127.0.0.1:1"]}) as own:
         write(own)
     if kind == "lock":
         with commands.enter({**grant, "session": ELSEWHERE}) as daemon:
             write(daemon)
+        with commands.enter({**grant, "name": "own"}) as own, own.locks.hold("own", ttl=NEVER):
+            write(own)
 
 
 def test_a_daemon_drops_a_released_lock_and_writes_once(commands, object_id):

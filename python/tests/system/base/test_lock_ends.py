@@ -139,7 +139,7 @@ def test_interrupt_as_the_block_begins_frees_unless_another_has_begun(held, monk
 
 
 def test_interrupt_as_the_block_ends_still_frees(client, held, monkeypatch):
-    def interrupted(**_):
+    def interrupted(_):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(held._blocks, "leave", interrupted)

@@ -129,8 +129,9 @@ def test_interrupt_as_a_block_begins_frees_what_was_held(client):
                 sys.setprofile(None)
                 has_begun.append(True)
 
-        # The first two places are the call of `block`, and the return from `pop`.
-        is_interrupted(block, nth + 2)
+        # No `try` covers the first places: the call of `block`, the return from `pop`, and the
+        # calls of `__enter__` and of the function that has the `try`.
+        is_interrupted(block, nth + 4)
         return has_begun
 
     source = client.changesources.find_id("s")

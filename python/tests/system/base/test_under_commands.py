@@ -4,13 +4,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 
 import pytest
 
 from holdfast import Client, StaleFence
-from tests.support.checkout import ROOT
+from tests.support.checkout import ROOT, binary
 from tests.support.cluster import run_cluster, run_holdfast, wait_until
 from tests.support.scale import HANG, NEVER
 
@@ -44,7 +45,7 @@ def test_a_write_after_the_end_of_a_command_is_refused(under, monkeypatch, comma
     monkeypatch.setenv("HOLDFAST_GRANTS", under(command, "print(os.environ['HOLDFAST_GRANTS'])"))
     with Client() as late:
         values = late.state.object("a", "A")
-        with pytest.raises(StaleFence, match=f"inherited from {origin}$"):
+        with pytest.raises(StaleFence, match=f"inherited from {origin};"):
             values.set("under", False)
         assert values.get("under") is True
 
@@ -55,6 +56,28 @@ def test_another_cluster_at_the_same_ports_refuses_a_write(monkeypatch):
         cluster.replace()
         with cluster.client() as late, pytest.raises(StaleFence, match="has replaced cluster"):
             late.state.object("a", "A").set("key", 1)
+
+
+def test_after_a_restore_a_daemon_goes_on_only_if_its_lock_was_released_before(
+    monkeypatch, tmp_path
+):
+    def grants(script=":"):
+        listed = cluster.run(*LOCK, "sh", "-c", f"printenv HOLDFAST_GRANTS; {script} >&2")
+        return json.dumps([{**one, "session": -1} for one in json.loads(listed)])
+
+    def write_as_daemon(grants):
+        monkeypatch.setenv("HOLDFAST_GRANTS", grants)
+        with cluster.client() as daemon:
+            daemon.state.object("a", "A").set("key", 1)
+
+    backup = tmp_path / "backup"
+    with run_cluster(1) as cluster:
+        released, held, later = grants(), grants(f"{binary()} backup {backup}"), grants()
+        cluster.restore(backup)
+        write_as_daemon(released)
+        for lost in (held, later):
+            with pytest.raises(StaleFence, match="inherited from lock deploy"):
+                write_as_daemon(lost)
 
 
 def test_a_daemon_writes_after_its_lock_has_ended(under, client):

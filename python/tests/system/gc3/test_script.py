@@ -131,7 +131,8 @@ def test_script_runs_to_its_end_and_tools_see_it(home, url):
 # guarantee: fenced-writes
 @pytest.mark.usefixtures("local_backend")
 def test_script_saves_under_commands_until_they_end(home, cluster, namespace, url):
-    place = [f"--endpoints={cluster.text}", f"--namespace={namespace}", f"--ttl={NEVER:.0f}s"]
+    # As in the guide, the grants are in another namespace than the store.
+    place = [f"--endpoints={cluster.text}", f"--namespace={namespace}-x", f"--ttl={NEVER:.0f}s"]
     claim = ["changesource", "claim", "job", "--as=a", *place, "--"]
     lock = [binary(), "lock", "session", *place, "--"]
     launch = ["env", "-C", str(home.directory), f"HOME={home.directory}", f"PYTHONPATH={PACKAGE}"]

@@ -152,6 +152,7 @@ USED_UP = {"delete-prefix": VALUES}
 OF_WORK = {
     "set": ONE_EACH,
     "set-fenced": ONE_EACH,
+    "set-holding": ONE_EACH,
     "set-expire": ONE_EACH,
     "set-two": ONE_EACH,
     "get": ONE_EACH,

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from bench.job import VALUE_BYTES
 
-NOT_IN_ETCD = {"save", "load", "objects", "sources", "masters", "locks"}
+NOT_IN_ETCD = {"save", "load", "objects", "sources", "masters", "locks", "set-holding"}
 """The kinds of work that etcd has no call for."""
 
 
@@ -63,6 +63,7 @@ GROUPS = {
     # etcd takes no request of two megabytes.
     "python-writes": each("set-fenced set-expire set-two", [VALUE_BYTES, 500_000], "asyncio http"),
     "delete-prefix": each("delete-prefix", [100, 100_000], "asyncio blocking twisted http command"),
+    "python-holding": each("set set-holding", [VALUE_BYTES], "asyncio"),
     "everyday": [
         Row("watch", 10_000, "asyncio"),
         Row("get", VALUE_BYTES, "program"),

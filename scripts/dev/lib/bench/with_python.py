@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable
 from functools import cached_property, partial
@@ -11,6 +12,9 @@ import holdfast
 from bench.job import ABSENT, ITEM, LIFETIME_SECONDS, OBJECT, VALUE_BYTES, Job, Values, expect, key
 from holdfast import aio, persistence, stm
 from holdfast.watch import StateFilter
+
+HELD_LOCKS = 1_000
+"""How many locks a client holds in ``set-holding``. They are shared, because clients take turns."""
 
 
 class Session:
@@ -34,6 +38,9 @@ class Session:
         if self.job.work == "set-fenced":
             self.held = await self.done(self.client.locks.hold(self.keys[0], ttl=LIFETIME_SECONDS))
             self.state = self.state.with_fence(self.held.fence)
+        if self.job.work == "set-holding":
+            hold = partial(self.client.locks.hold, shared=True, ttl=LIFETIME_SECONDS)
+            self.held = await asyncio.gather(*(hold(f"held-{nth}") for nth in range(HELD_LOCKS)))
         return self
 
     @cached_property
@@ -173,6 +180,7 @@ async def _locks(it: Session, _task: int) -> None:
 WORKS: dict[str, Callable[[Session, int], Awaitable[None]]] = {
     "set": _set,
     "set-fenced": _set,
+    "set-holding": _set,
     "set-expire": partial(_set, expire=LIFETIME_SECONDS),
     "set-two": _set_two,
     "get": _get,

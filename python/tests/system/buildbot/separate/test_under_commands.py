@@ -16,6 +16,14 @@ from tests.support.checkout import binary
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, NEVER
 
+LOSING = """
+import holdfast
+client = holdfast.Client({!r}, namespace={!r})
+holdfast.lost = client.locks.hold("own", ttl={})
+client.masters.close_lease(client.locks.get("own").holders[0].lease_id)
+holdfast.lost._lease.note_released()
+"""
+
 
 @pytest.fixture
 def repository(tmp_path):
@@ -53,7 +61,11 @@ def wait_until_polled(client, master, repository):
     wait_until(is_stored, master.log)
 
 
-def test_master_under_a_claim(client, master, repository, under):
+def test_master_under_a_claim_outlasts_a_lock_that_its_configuration_has_lost(
+    cluster, client, master, repository, under
+):
+    with (master.path / "master.cfg").open("a") as config:
+        config.write(LOSING.format(cluster.text, client.namespace, NEVER))
     master.process = under(["changesource", "claim", "site", "--as=host"], "--nodaemon")
     try:
         wait_until_polled(client, master, repository)
