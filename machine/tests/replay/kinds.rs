@@ -122,22 +122,7 @@ pub(crate) fn kind(response: &Response) -> &'static str {
             sessions::Reply::Kept => "kept",
             sessions::Reply::Closed => "closed",
         },
-        Ok(Reply::State(reply)) => match reply {
-            values::Reply::ObjectId(_) => "object id",
-            values::Reply::Written { written: false, found: true, .. } => "lost",
-            values::Reply::Written { written: false, found: false, .. } => "lost to nothing",
-            values::Reply::Written { mod_revision, .. } if *mod_revision < response.revision => {
-                "equal"
-            }
-            values::Reply::Written { .. } => "written",
-            values::Reply::Created { created: true, .. } => "created",
-            values::Reply::Created { created: false, .. } => "not created",
-            values::Reply::Deleted(true) => "deleted",
-            values::Reply::Deleted(false) => "not deleted",
-            values::Reply::Edited { sum, .. } => sum.map_or("appended", |_| "added"),
-            values::Reply::PrefixDeleted(it) if it.deleted == 0 => "nothing has the prefix",
-            values::Reply::PrefixDeleted(_) => "prefix deleted",
-        },
+        Ok(Reply::State(reply)) => of_values(reply, response.revision),
         Ok(Reply::Masters(reply)) => of_masters(reply),
         Ok(Reply::ChangeSources(reply)) => match reply {
             changesources::Reply::Id(_) => "source id",
@@ -187,6 +172,23 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Fenced(_) | Reply::Claimed(_) | Reply::Fences(_)) => "fenced",
         Ok(Reply::Level(level::Reply::Raised { level: level::FIRST, .. })) => "at level 1",
         Ok(Reply::Level(level::Reply::Raised { .. })) => "at level 2",
+    }
+}
+
+fn of_values(reply: &values::Reply, revision: u64) -> &'static str {
+    match reply {
+        values::Reply::ObjectId(_) => "object id",
+        values::Reply::Written { written: false, found: true, .. } => "lost",
+        values::Reply::Written { written: false, found: false, .. } => "lost to nothing",
+        values::Reply::Written { mod_revision, .. } if *mod_revision < revision => "equal",
+        values::Reply::Written { .. } => "written",
+        values::Reply::Created { created: true, .. } => "created",
+        values::Reply::Created { created: false, .. } => "not created",
+        values::Reply::Deleted(true) => "deleted",
+        values::Reply::Deleted(false) => "not deleted",
+        values::Reply::Edited { sum, .. } => sum.map_or("appended", |_| "added"),
+        values::Reply::PrefixDeleted(it) if it.deleted == 0 => "nothing has the prefix",
+        values::Reply::PrefixDeleted(_) => "prefix deleted",
     }
 }
 

@@ -293,23 +293,17 @@ impl Model {
     /// A write's reply matches both the actual and the expected effect of the write.
     // guarantee: first-writer-wins, create-once
     fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
+        use values::{Command, Reply};
         let (command, lifetime) = &lifetimes::apart(command);
         match (command, reply) {
+            (Command::GetObjectId { namespace, name, class_name }, Reply::ObjectId(id)) => {
+                self.check_id(format!("object {namespace}/{name}/{class_name}"), *id);
+            }
             (
-                values::Command::GetObjectId { namespace, name, class_name },
-                values::Reply::ObjectId(id),
-            ) => self.check_id(format!("object {namespace}/{name}/{class_name}"), *id),
-            (
-                values::Command::Set {
-                    namespace,
-                    object,
-                    name,
-                    value,
-                    if_revision,
-                    noted_revision,
-                    ..
+                Command::Set {
+                    namespace, object, name, value, if_revision, noted_revision, ..
                 },
-                values::Reply::Written { written, found, value: stands, mod_revision },
+                Reply::Written { written, found, value: stands, mod_revision },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 let renews = matches!(lifetime, Lifetime::Replace(Some(_)))
@@ -327,8 +321,8 @@ impl Model {
                 assert_eq!(*mod_revision, self.mod_revision(&item));
             }
             (
-                values::Command::Create { namespace, object, name, value, token, .. },
-                values::Reply::Created { created, value: stands, mod_revision },
+                Command::Create { namespace, object, name, value, token, .. },
+                Reply::Created { created, value: stands, mod_revision },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 assert_eq!(*created, !self.items.contains_key(&item), "{item:?}");
@@ -343,19 +337,15 @@ impl Model {
                 }
                 assert_eq!(*mod_revision, self.mod_revision(&item));
             }
-            (
-                values::Command::Delete { namespace, object, name, .. },
-                values::Reply::Deleted(deleted),
-            ) => {
+            (Command::Delete { namespace, object, name, .. }, Reply::Deleted(deleted)) => {
                 assert_eq!(*deleted, self.delete(&(namespace.clone(), *object, name.clone())));
             }
+            (Command::DeletePrefix { namespace, object, step }, Reply::PrefixDeleted(found)) => {
+                self.check_prefix((namespace, *object), step, found, write.1)
+            }
             (
-                values::Command::DeletePrefix { namespace, object, step },
-                values::Reply::PrefixDeleted(found),
-            ) => self.check_prefix((namespace, *object), step, found, write.1),
-            (
-                values::Command::Edit { namespace, object, name, edit, .. },
-                values::Reply::Edited { mod_revision, length, sum: found },
+                Command::Edit { namespace, object, name, edit, .. },
+                Reply::Edited { mod_revision, length, sum: found },
             ) => {
                 let item = (namespace.clone(), *object, name.clone());
                 let value = self.edited(&item, edit, *found);
