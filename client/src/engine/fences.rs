@@ -23,12 +23,11 @@ use super::client::Client;
 use super::cluster_id::ClusterId;
 use super::cluster_id::numbers::{Numbered, Sort};
 use super::grants::{Grant, Grants, INHERITED_FROM, Kind, Resource, WAY_OUT};
+use super::level::FOREIGN_FENCES;
+use super::level_check;
 use super::open_grants::Keeper;
 use super::rpc::{Method, Request};
 use crate::base::{Deadline, Error};
-
-/// The first feature level at which a fence can name its namespace and its cluster.
-const FOREIGN_FENCES: u32 = 8;
 
 /// Where the writes of a client get their fences.
 #[derive(Debug)]
@@ -321,7 +320,8 @@ impl Choice<'_> {
         if let Some(known) = self.takes_foreign {
             return Ok(known);
         }
-        let asked = Box::pin(self.client.has_level(FOREIGN_FENCES, self.deadline)).await;
+        let pool = self.client.pool();
+        let asked = Box::pin(level_check::is_reached(&pool, FOREIGN_FENCES, self.deadline)).await;
         Ok(*self.takes_foreign.insert(asked.map_err(Error::before_sending)?))
     }
 }
