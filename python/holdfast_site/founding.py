@@ -116,10 +116,10 @@ def _begin(site: Site, history: Path | None) -> None:
     up.perform(list(up.preparation(site)))
     (site.secrets / "ci.credential").unlink(missing_ok=True)
     host.write(up.FOUNDING, "")
-    inner_tls.remove_files(site)
     for unit, data in (("patroni", database.DATA), ("holdfast", node.DATA)):
         host.stop(unit)
         host.empty(data)
+    inner_tls.remove_files(site)
     services.install_secret("seed", site.secret("seed"), site)
 
 

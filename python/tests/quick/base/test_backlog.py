@@ -175,8 +175,8 @@ def test_the_next_page_is_requested_before_this_one_is_decoded(
     client, object_id, short_pages, monkeypatch
 ):
     client.state.import_rows([ValueRow(object_id, name, b"") for name in "abcde"])
-    monkeypatch.setattr("holdfast.state._listed", lambda _: [len(short_pages)])
-    assert client.state.list_state(object_id) == [2, 3, 3]
+    monkeypatch.setattr("holdfast.state._item", lambda _: len(short_pages))
+    assert client.state.list_state(object_id) == [2, 2, 3, 3, 3]
 
 
 @in_flavours(Asyncio, Twisted)
