@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from tests.support.cluster import (  # noqa: F401 - fixtures
     three_nodes,
 )
 from tests.support.hidden import _shared_hidden_cluster, hidden_cluster  # noqa: F401 - fixtures
+from tests.support.internals import own_grants
 from tests.support.patience import (  # noqa: F401 - fixtures
     _default_limits,
     early_last_copy,
@@ -111,6 +113,13 @@ LONGEST_FIRST = [
 
 # Tests must not use the credential of the user's own cluster.
 os.environ.pop("HOLDFAST_CREDENTIAL", None)
+
+
+@pytest.fixture(autouse=True)
+def _own_grants() -> Iterator[None]:
+    """A grant that one test leaves open would fence the writes of the next, in any namespace."""
+    with own_grants():
+        yield
 
 
 @pytest.hookimpl(optionalhook=True)

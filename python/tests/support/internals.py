@@ -6,11 +6,13 @@ name may change freely, but the names that this file offers must outlast one rel
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Callable
 
 import pytest
 
-from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2, loop, task
+from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2, lapses, loop, scope, task
 from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
 from holdfast._engine.tls import Tls
@@ -28,6 +30,7 @@ __all__ = [
     "changesources_pb2",
     "loop",
     "moves_pb2",
+    "own_grants",
     "task",
 ]
 
@@ -52,3 +55,11 @@ def change(patch: pytest.MonkeyPatch, limit: str, to: float | Callable[[float], 
     names, name = _LIMITS[limit]
     present = names[name]
     patch.setitem(names, name, to(present) if callable(to) else to)
+
+
+@contextlib.contextmanager
+def own_grants() -> Iterator[None]:
+    """Forgets the blocks and the lost grants that the code inside leaves open."""
+    with scope.within(scope.OUTSIDE):
+        yield
+    lapses.here().__init__()
