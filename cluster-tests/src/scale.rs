@@ -54,7 +54,7 @@ pub fn timed<T>(timed: T, ci: T) -> T {
 }
 
 /// Chooses a ttl, grace period or timeout that a test lets expire. Returns `promised` in a timed run. Otherwise returns
-/// at least 4 s, [`slowed`], so that a late renewal by a CPU-starved process does not cause an accidental expiry.
+/// at least 4 s times `HOLDFAST_SLOWNESS`, so that a late renewal by a starved process causes no accidental expiry.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(slowed(Duration::from_secs(4))))
