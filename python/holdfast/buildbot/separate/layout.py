@@ -321,6 +321,8 @@ class Separate:
             self._alone.pop(source).remove()
         self._unready.add(source)
         if not self._is_shared(service):
+            if await sharing.is_dropped(service):
+                return
             await sharing.leave(service)
         elif not can_catch_up(service) or await sharing.join(service):
             self._ready.add(source)
@@ -488,7 +490,7 @@ class Separate:
             if not has_waited:
                 note(f"{service.name!r} waits for its progress: {cause_of(error)}")
             return False
-        return True
+        return service.name not in self._unready
 
     def _is_working(self) -> bool:
         return self._is_in_place and self._database.use is not Use.SILENT and self._may_claim()

@@ -82,6 +82,14 @@ class Sharing:
         """Returns the name in the cluster of a change source's claim, or of one of its objects."""
         return self._name(source, name, self.former.get(source))
 
+    async def is_dropped(self, service: Any) -> bool:
+        """Whether a shared source only awaits its removal by a reconfiguration.
+
+        It must not count as unshared, or it would repeat the others' commits when it returns.
+        """
+        is_kept = any(one.name == service.name for one in self._master.config.change_sources)
+        return not is_kept and await self._mode(service) == SHARED
+
     async def leave(self, service: Any) -> None:
         """Prepares a change source to run without a claim."""
         mode = await self._mode(service)

@@ -208,6 +208,12 @@ def test_sharing_again_goes_on_from_the_master_and_not_from_what_the_cluster_has
     assert (poll(a, "4"), owners(a)) == ({"main": "3"}, {SOURCE: "a"})
 
 
+def test_source_that_leaves_the_configuration_and_returns_repeats_no_commit(a, b):
+    b.start(Git()), a.start(Git()), poll(b, "1")
+    a.configure(share=[]), poll(b, "2")
+    assert a.start(at("2", Git())).began_with is None
+
+
 def test_waiting_master_does_not_poll_while_its_settings_change(world):
     world.rival_claims()
     source = world.start(Poller(pollAtLaunch=True))
