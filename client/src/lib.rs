@@ -37,7 +37,7 @@
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
 //! 2. `lease`: masters, leases, locks and the right to create a value, kept alive in the background
-//! 3. `api`: a typed wrapper for each gRPC service, and watches
+//! 3. `api`: a typed wrapper for each gRPC service, watches and mirrors
 //! 4. `engine`: [`Client`], with its calls, sessions and connections
 //! 5. `base`: errors, settings, clocks and deadlines
 

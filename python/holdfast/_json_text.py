@@ -11,6 +11,8 @@ from typing import Any, Callable, TypeVar
 
 T = TypeVar("T")
 
+_decode_start = json.JSONDecoder().raw_decode
+
 
 class _NoDefault:
     def __repr__(self) -> str:
@@ -36,9 +38,14 @@ def decode(key: str, stored: bytes | None, default: object = NO_DEFAULT) -> Any:
             raise KeyError(key)
         return default
     try:
-        return json.loads(stored.decode("utf-8"))
+        # For a small value, `json.loads` spends most of its time on the blanks around it.
+        text = stored.decode("utf-8").strip(" \t\n\r")
+        value, end = _decode_start(text)
+        if end < len(text):
+            raise json.JSONDecodeError("Extra data", text, end)
     except (ValueError, RecursionError) as error:
         raise TypeError(f"the value of {key!r} is not JSON: {error}") from error
+    return value
 
 
 def decoding(key: str, change: Callable[[Any], T], default: object) -> Callable[[bytes | None], T]:

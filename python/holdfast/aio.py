@@ -32,6 +32,7 @@ from holdfast._facade.awaiting import (
     AsyncClient,
     AsyncFollower,
     AsyncLease,
+    AsyncMirror,
     AsyncReader,
     AsyncState,
     AsyncWatch,
@@ -198,6 +199,14 @@ class Follower(AsyncFollower, _Reader):
         return self._core.take()
 
 
+class Mirror(_OnEventLoop, AsyncMirror):
+    """A local copy of an object; see ``holdfast.client.Mirror``. Reads need no ``await``."""
+
+    async def wait_for(self, revision: int | None = None) -> None:
+        """See ``holdfast.client.Mirror.wait_for``."""
+        await _started(self._reached(revision))
+
+
 class JsonObject(Facade[_json_object.NamedObject]):
     """The values of one object, as JSON. ``create`` and ``change`` may be coroutine functions."""
 
@@ -235,6 +244,11 @@ class JsonObject(Facade[_json_object.NamedObject]):
     ) -> Any:
         """See ``holdfast.client.JsonObject.update``."""
         return await self._write(self._core.update, key, decoding(key, change, default), expire)
+
+    @enterable
+    async def mirror(self, prefix: str = "", *, max_age: float | None = None) -> Mirror:
+        """See ``holdfast.client.JsonObject.mirror``."""
+        return await _or_undone(Mirror(self._core, prefix, max_age)._opened, Mirror.close)
 
     add = awaitable(_json_object.NamedObject.add)
     delete = awaitable(_json_object.NamedObject.delete)

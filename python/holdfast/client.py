@@ -32,6 +32,7 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
+from holdfast._facade.mirror import MirrorFacade
 from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background, uwsgi
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from holdfast.follow import Batch
     from holdfast.instance import Instance
     from holdfast.lease import Loss
+    from holdfast.mirror import Snapshot
     from holdfast.state import Created, JsonItem, Written
     from holdfast.watch import Change, WatchFilter
 
@@ -129,6 +131,38 @@ class Follower(FollowerFacade):
         self.close()
 
 
+class Mirror(MirrorFacade):
+    """A local copy of an object's JSON values, as a read-only mapping; see ``JsonObject.mirror``.
+
+    Reads make no call. Each state that it shows is the cluster's state at one revision, so it never
+    shows half of a commit. Only a restore takes it back. An object that does not exist, or was
+    dropped, is empty. In an outage, it keeps serving. Each read decodes its value anew.
+
+    In a forked child, the first read loads the object again, and waits up to 2 s for that.
+    """
+
+    def changes(self) -> Iterator[Snapshot]:
+        """Yields the present state, and then one whenever the values have changed.
+
+        A slow reader skips states. It ends when the mirror is closed, and for a mirror of
+        ``turn.state`` when the work is asked to stop. Errors as :meth:`get`.
+        """
+        while found := self._state():
+            yield found[0]
+            waiting.run(partial(self._changed, found[1]))
+
+    def wait_for(self, revision: int | None = None) -> None:
+        """Waits until the copy has reached a revision, such as that of your own commit.
+
+        Without a revision, it waits for every write that was acknowledged before this call.
+
+        Raises:
+            Unavailable: the copy has not reached it within the time-out of a call.
+            Refused: as :meth:`get`.
+        """
+        waiting.run(partial(self._reached, revision))
+
+
 class JsonObject(Facade[_json_object.NamedObject]):
     """The values of one object, as JSON; see :meth:`State.object`.
 
@@ -197,6 +231,20 @@ class JsonObject(Facade[_json_object.NamedObject]):
             NotApplied: other writes kept coming in between until the deadline.
         """
         return self._write(self._core.update, key, decoding(key, change, default), expire)
+
+    def mirror(self, prefix: str = "", *, max_age: float | None = None) -> Mirror:
+        """Returns a :class:`Mirror` of the object, once the copy is complete. Creates nothing.
+
+        Args:
+            prefix: copy only the keys that begin with it. They keep their whole names.
+            max_age: reads raise ``Unavailable`` while the copy's ``age`` is above this many
+                seconds, at least 0.5. None: it serves through any outage.
+
+        Raises:
+            Unavailable: no node answered in time.
+            Refused: as ``UPGRADE_PENDING`` below feature level 8.
+        """
+        return waiting.run(Mirror(self._core, prefix, max_age)._opened, Mirror.close)
 
     add = blocking(_json_object.NamedObject.add)
     delete = blocking(_json_object.NamedObject.delete)

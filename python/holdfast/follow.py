@@ -4,16 +4,19 @@ A ``Follower`` lists the values that are newer than its position, sorts them by 
 watches from the revision of that list. It lists again whenever the watch ends as compacted.
 
 Invariants:
-- Batches have rising revisions.
+- Batches with values have rising revisions.
 - The pages of a list are read at different revisions. A value that is newer than the first page is
   left to the watch, so no cursor passes a write that an earlier page has missed.
 - A known key that such a list lacks may have been deleted after the first page. So the list is
   withheld until the watch has passed the last page, and reports only the deletes that it has not.
+- For the same reason, the consumer has caught up only once the watch has passed the last page.
+  Until then, the last ready batch is withheld, so that it can carry the mark.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import re
 from collections import deque
 from concurrent.futures import CancelledError
@@ -22,7 +25,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from holdfast._engine import arguments, paging, task
+from holdfast._engine import arguments, clock, paging, task
 from holdfast._engine.errand import Errand
 from holdfast._pasted import trimmed
 from holdfast._wire import calls, state_pb2
@@ -36,6 +39,8 @@ log = logging.getLogger("holdfast")
 
 _PAUSE = 0.2
 """Pause after a call that no node has answered, in seconds."""
+_SILENCE = 2.5
+"""The silence after which the watch's next report gives an empty batch, in seconds."""
 _CURSOR = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([^:]+:[0-9]+):([0-9]{1,20})")
 """A cursor is CLUSTER:NAMESPACE:OBJECT:REVISION, in every client library."""
 
@@ -46,20 +51,38 @@ class Batch:
 
     revision: int
     values: dict[str, bytes | None]
-    """The values by key; None for a deleted key. The batch of a gap may have no values."""
+    """The values by key; None for a deleted key. A batch of a gap or of progress may have none."""
     cursor: str
     """Store it after handling the batch, and pass it as ``after`` to resume."""
     after_gap: bool = field(default=False, compare=False)
-    """Whether history was lost before this batch, which may have hidden deletes. A mirror then
-    lists the object, and drops the keys that the list lacks."""
+    """Whether history was lost before this batch, which may have hidden deletes. A consumer that
+    keeps a copy then lists the object, and drops the keys that the list lacks."""
+
+    _is_caught_up = False
 
     def __init__(
-        self, revision: int, values: dict[str, bytes | None], cursor: str, after_gap: bool = False
+        self,
+        revision: int,
+        values: dict[str, bytes | None],
+        cursor: str,
+        after_gap: bool = False,
+        caught_up: bool = False,
     ) -> None:
         # The generated method of a frozen class takes twice as long, which a backlog feels.
         own = self.__dict__
-        own["revision"], own["values"] = revision, values
-        own["cursor"], own["after_gap"] = cursor, after_gap
+        own["revision"], own["values"], own["cursor"] = revision, values, cursor
+        own["after_gap"] = after_gap
+        if caught_up:
+            own["_is_caught_up"] = True
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether this batch completes the object's present values.
+
+        One batch says so after the start, and one after each gap. If there is nothing to deliver,
+        that is the next change, unless you ask for ``progress``.
+        """
+        return self._is_caught_up
 
 
 @dataclass
@@ -91,9 +114,10 @@ class Follower:
     Iteration over a follower of ``turn.state`` ends when the work is asked to stop.
     """
 
-    def __init__(self, context: Context, object_id: int, after: str | None) -> None:
+    def __init__(self, context: Context, object_id: int, after: str | None, progress: bool) -> None:
         arguments.check("object_id", object_id, "int")
         arguments.check("after", after, "str | None")
+        arguments.check("progress", progress, "bool")
         self._context = context
         self._object_id = object_id
         self._subject = f"{quote(context.namespace or 'default', safe='')}:{object_id}"
@@ -104,6 +128,12 @@ class Follower:
         self._ready: deque[tuple[int, dict[str, bytes | None]]] = deque()
         self._missing: _Missing | None = None  # while it is set, the ready batches are withheld
         self._is_after_gap = False
+        # The last batch up to this revision says `caught_up`, or else the next one. It is infinite
+        # until a list tells it, and None once a batch has said so.
+        self._mark: float | None = math.inf
+        self._withholds_last = False
+        # When an empty batch is due; None unless the consumer has asked for progress.
+        self._progress_due = 0.0 if progress else None
         self._reading: Errand[state_pb2.ListStateResponse] = Errand()
         self._scan = None if self._after else _Scan()
         self._watch: Watch | None = None
@@ -120,7 +150,7 @@ class Follower:
             OtherCluster: the cursor or this ``Follower`` belongs to another cluster. After a
                 restore, a recovery or a fork, follow again from the stored cursor. If that cursor
                 has seen writes that are gone, ``fields["cursor"]`` says where to resume, but a
-                mirror must start again.
+                consumer that keeps a copy must start again.
             BadRequest: the cursor is malformed, or not one of this object; or the cursor or this
                 ``Follower`` is older than an import of the object. Starting again then repeats
                 every value.
@@ -132,7 +162,7 @@ class Follower:
     @property
     def has_arrived(self) -> bool:
         """Whether there is a batch to :meth:`take`."""
-        return bool(self._ready) and self._missing is None
+        return len(self._ready) > self._withholds_last and self._missing is None
 
     @property
     def is_stopping(self) -> bool:
@@ -164,9 +194,15 @@ class Follower:
             return None
         revision, values = self._ready.popleft()
         after_gap, self._is_after_gap = self._is_after_gap, False
-        return Batch(
-            revision, values, f"{self._context.cluster}:{self._subject}:{revision}", after_gap
-        )
+        caught_up = False
+        if self._mark is not None:
+            following = self._ready[0][0] if self._ready else (self._position or 0) + 1
+            if caught_up := following > self._mark:
+                self._mark = None
+        if self._progress_due is not None:
+            self._progress_due = clock.monotonic() + _SILENCE
+        cursor = f"{self._context.cluster}:{self._subject}:{revision}"
+        return Batch(revision, values, cursor, after_gap, caught_up)
 
     def close(self) -> None:
         """Stops following. A pending call for the next batch raises ``CancelledError``."""
@@ -182,11 +218,13 @@ class Follower:
             try:
                 await self._step()
                 self._has_warned = False
+                self._report_progress()
             except Compacted:
                 self._list_again()
             except Refused:
                 # The refusal comes again after the withheld batches.
                 self._release()
+                self._withholds_last = False
                 if not self._ready:
                     raise
             except Unavailable as error:
@@ -195,13 +233,28 @@ class Follower:
                 self._has_warned = True
                 await task.sleep(_PAUSE)
 
+    def _report_progress(self) -> None:
+        """After an answer of the cluster, releases the marked batch, or adds an empty one."""
+        position, mark, watch = self._position or 0, self._mark, self._watch
+        self._withholds_last = mark is not None and position < mark < math.inf
+        if self._progress_due is None or self._ready or self._missing or self._scan:
+            return
+        if mark is None:
+            is_due = bool(watch and watch._stream) and clock.monotonic() >= self._progress_due
+        else:
+            is_due = position >= mark
+        if is_due:
+            self._ready.append((position, {}))
+
     async def _step(self) -> None:
         if self._position is None:
             # Without a cursor, this page begins the list. With one, its items do not count.
             first = await self._page("", limit=1 if self._after else 0)
             self._position = self._start(first)
             self._context = self._context.of(first.header.cluster_id)
-            if self._scan is not None:
+            if self._scan is None:
+                self._mark = first.header.revision
+            else:
                 await self._list(self._scan, self._position, first)
         elif self._scan is not None:
             page = await self._page(self._scan.last_name)
@@ -211,6 +264,7 @@ class Follower:
         elif self._watch is None:
             filters = [StateFilter(self._object_id)]
             self._watch = Watch(self._context, filters, self._position + 1)
+            self._watch._report(int(self._mark or 0))
         else:
             await self._receive(self._watch)
 
@@ -264,6 +318,8 @@ class Follower:
                     scan.batches.setdefault(revision, {})[name] = item.value
         self._missing = _Missing(self._keys - scan.keys, scan.revision, page.header.revision)
         self._is_after_gap |= 0 < position < scan.revision
+        if self._is_after_gap or self._mark is not None:
+            self._mark = page.header.revision
         self._ready.extend(sorted(scan.batches.items(), key=itemgetter(0)))
         self._position, self._keys, self._scan = scan.revision, scan.keys, None
         if not self._missing.keys or page.header.revision == scan.revision:
@@ -297,7 +353,9 @@ class Follower:
 
     def _list_again(self) -> None:
         self._release()
-        self._watch, self._scan = None, _Scan()
+        self._watch, self._scan, self._withholds_last = None, _Scan(), False
+        if self._mark is not None:
+            self._mark = math.inf
 
     def _release(self) -> None:
         """Completes a withheld list with the deletes of its gap."""

@@ -178,14 +178,19 @@ class State:
         arguments.check("fence", fence, "AnyFence")
         return State(self._context, fences.joined(self._fence, fence))
 
-    def follow(self, object_id: int, after: str | None = None) -> Follower:
+    def follow(
+        self, object_id: int, after: str | None = None, *, progress: bool = False
+    ) -> Follower:
         """Returns a ``Follower`` of an object's values, which connects when it is first read.
 
         Args:
             object_id: the id of the object.
             after: the cursor of the last batch that was handled. None or empty: from the start.
+            progress: also deliver empty batches: one with ``caught_up`` if there is nothing else to
+                deliver, and then at least one every 5 s while nothing changes. So a longer silence
+                means that the cluster cannot be reached.
         """
-        return Follower(self._context, object_id, after)
+        return Follower(self._context, object_id, after, progress)
 
     async def get_object_id(self, name: str, class_name: str) -> int:
         """Returns the id of an object; creates the object if it does not exist.

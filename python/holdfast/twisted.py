@@ -39,6 +39,7 @@ from holdfast._facade.awaiting import (
     AsyncClient,
     AsyncFollower,
     AsyncLease,
+    AsyncMirror,
     AsyncState,
     AsyncWatch,
     Awaiting,
@@ -263,6 +264,14 @@ class Follower(_Reader, AsyncFollower):
         return arrived.addCallback(lambda _: self._core.take())
 
 
+class Mirror(_OnReactor, AsyncMirror):
+    """A local copy of an object; see ``holdfast.client.Mirror``. Reads return no Deferreds."""
+
+    def wait_for(self, revision: int | None = None) -> Deferred[None]:
+        """See ``holdfast.client.Mirror.wait_for``."""
+        return deferred_of(task.start(self._reached(revision)))
+
+
 class JsonObject(Facade[_json_object.NamedObject]):
     """The values of one object, as JSON. ``create`` and ``change`` may return Deferreds."""
 
@@ -302,6 +311,14 @@ class JsonObject(Facade[_json_object.NamedObject]):
         return _decoded(
             key,
             lambda: self._core.update(key, _encoding(key, decoding(key, change, default)), expire),
+        )
+
+    def mirror(self, prefix: str = "", *, max_age: float | None = None) -> _Opening[Mirror]:
+        """See ``holdfast.client.JsonObject.mirror``."""
+        return _Opening(
+            maybeDeferred(
+                lambda: _or_undone(Mirror(self._core, prefix, max_age)._opened, Mirror.close)
+            )
         )
 
     add = deferred(_json_object.NamedObject.add)

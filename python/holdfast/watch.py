@@ -119,6 +119,9 @@ class Watch:
         self._through = self._cursor or 0
         self._stream: Stream[watch_pb2.WatchResponse] | None = None
         self._last: str | None = None  # the last stream's endpoint; others are tried first
+        self._sound: str | None = None  # that of a stream which was replaced; it is tried first
+        self._report_at = 0  # the revision at which a node is to report its progress at once
+        self._asked_at = 0  # the same, as the last stream was asked
         self._connecting: Errand[None] = Errand()
         self._waiting_since: float | None = None  # for the stream's next response
         self._is_closed = False
@@ -196,6 +199,17 @@ class Watch:
             self._cursor = change.revision
         return change
 
+    def _report(self, revision: int) -> None:
+        """Asks for a response as soon as the watch has reached a revision, even without a change.
+
+        An open stream is replaced for that, and a pending ``_receive`` returns.
+        """
+        self._report_at = revision
+        stream = self._stream
+        if stream is not None and self._through < revision != self._asked_at:
+            self._stream, self._sound = None, stream.endpoint
+            stream.cancel()
+
     async def _receive(self) -> None:
         """Opens a stream, or else waits for one response, which may have no changes."""
         if self._pid != os.getpid():
@@ -205,6 +219,7 @@ class Watch:
         if stream is None:
             self._waiting_since = None
             await self._connecting.run(self._connect)
+            self._report(self._report_at)  # It may have been asked for meanwhile.
             return
         self._waiting_since = since = self._waiting_since or clock.monotonic()
         until = since + _SILENCE_SECONDS + self._progress - PROGRESS_SECONDS
@@ -213,6 +228,10 @@ class Watch:
         except HoldfastError:
             # The node is stopping, has dropped a slow reader, or is silent.
             response = None
+        except CancelledError:
+            if self._stream is stream or self._is_closed:
+                raise
+            return
         self._waiting_since = None
         if response is None:
             self._break_off()
@@ -233,7 +252,7 @@ class Watch:
     def _break_off(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
-            self._last = stream.endpoint
+            self._last, self._sound = stream.endpoint, None
             stream.cancel()
 
     async def _connect(self) -> None:
@@ -290,8 +309,10 @@ class Watch:
         pool = self._context.engine.runtime.pool
         endpoints = pool.in_order()
         jitter.shuffle(endpoints)
+        last, sound = self._last, self._sound
         return sorted(
-            endpoints, key=lambda one: (one.address == self._last, one.is_avoided, pool.rank(one))
+            endpoints,
+            key=lambda it: (it.address == last, it.is_avoided, it.address != sound, pool.rank(it)),
         )
 
     async def _try(self, endpoint: Endpoint, deadline: Deadline) -> Answer | None:
@@ -328,7 +349,9 @@ class Watch:
             from_revision=0 if self._cursor is None else self._cursor + 1,
             filters=self._filters,
             progress_ms=round(self._progress * 1000),
+            progress_at_revision=self._report_at,
         )
+        self._asked_at = self._report_at
         runtime, began = self._context.engine.runtime, clock.monotonic()
         cluster = self._context.cluster
         stream = Stream(calls.WATCH, link, request.SerializeToString(), runtime, cluster)

@@ -35,7 +35,12 @@ impl LineBuffer {
 
     /// Adds a JSON value as one line.
     pub(crate) fn json(&mut self, value: &impl Serialize) {
-        self.add(&self.audience.json(compact(value)));
+        self.json_text(compact(value));
+    }
+
+    /// Adds a line that is already JSON.
+    pub(crate) fn json_text(&mut self, line: String) {
+        self.add(&self.audience.json(line));
     }
 
     /// Returns the result of `next`. Prints the lines first, unless that result is ready and is no error.
@@ -61,7 +66,7 @@ impl LineBuffer {
         self.lines.extend([escaped, "\n"]);
     }
 
-    fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         write(self.lines.as_bytes());
         self.lines.clear();
     }

@@ -13,6 +13,8 @@ pub(super) const FOREIGN_FENCES: u32 = 8;
 const ADDS: u32 = 8;
 /// The first level with deletes by prefix.
 const PREFIX_DELETES: u32 = 8;
+/// The first level at which a watch can follow an object by its name, and tells of its drop.
+pub(crate) const OBJECT_FILTERS: u32 = 8;
 
 /// The feature level that a request needs; 0 if any supported cluster understands it.
 pub(super) fn needed(request: &dyn Any) -> u32 {

@@ -104,6 +104,12 @@ impl Outlet {
         let _ = self.push(Ok(last));
     }
 
+    /// Resets the stream, because the reader has only a part of a message.
+    pub(crate) fn abort(&self) {
+        // If the reader has gone, nobody is left to tell.
+        let _ = self.reset();
+    }
+
     /// Waits until the reader has cancelled its request, or disconnected.
     pub(crate) async fn closed(&self) {
         self.pieces.closed().await;

@@ -25,7 +25,12 @@ impl WatchedIds {
                 Kind::State => Id::Object(id),
                 Kind::Master => Id::Master(id),
                 Kind::ChangeSource => Id::ChangeSource(id),
-                Kind::StoredObject | Kind::Variable | Kind::Lock | Kind::Move | Kind::Removal => {
+                Kind::Object
+                | Kind::StoredObject
+                | Kind::Variable
+                | Kind::Lock
+                | Kind::Move
+                | Kind::Removal => {
                     continue;
                 }
             });

@@ -69,6 +69,32 @@ impl Watch {
         }
     }
 
+    /// Like [`Watch::next`], but also returns [`Step::Idle`] when the cursor reaches `revision` during the call.
+    pub(crate) async fn next_or_reach(&mut self, idle: Duration, revision: u64) -> Step {
+        if self.cursor >= revision {
+            return self.next(idle).await;
+        }
+        let (deadline, mut applied) = (runtime::now() + idle, self.applied.watch());
+        loop {
+            if let Some(step) = self.look() {
+                return step;
+            }
+            if self.cursor >= revision {
+                return Step::Idle;
+            }
+            let changed = async {
+                tokio::select! {
+                    biased;
+                    () = self.watcher.woken() => {}
+                    _ = applied.changed() => {}
+                }
+            };
+            if runtime::until(deadline, changed).await.is_none() {
+                return self.look().unwrap_or(Step::Idle);
+            }
+        }
+    }
+
     /// The next step, or `None` if no step is available without waiting.
     fn look(&mut self) -> Option<Step> {
         let (read, has_ended) =

@@ -9,11 +9,10 @@ Invariants:
 
 from __future__ import annotations
 
-import math
+import functools
 from operator import attrgetter, methodcaller
 from typing import TYPE_CHECKING, Any, Callable
 
-from holdfast._engine import boottime
 from holdfast._wire import calls
 from holdfast.errors import Header, Reason, Refused
 
@@ -29,13 +28,12 @@ ADDS = 8
 """A step of a commit can add, and can keep a lifetime."""
 PREFIX_DELETES = 8
 """Values can be deleted by prefix."""
+OBJECT_FILTERS = 8
+"""A watch can follow an object by its name, and tells of its drop."""
 GONE_WINNERS = 8
 """A node that supports this level tells a create that the value which it lost to is gone."""
 _PLAIN_METHODS = 8
 """The plain methods take all fields. Below it, they refuse those that have a twin in ``Strict``."""
-
-_FRESH_SECONDS = 5.0
-"""How long an answer shows that a cluster is still below a level. A busy client never asks."""
 
 _STRICT_FIELDS: dict[type, Callable[[Any], object]] = {
     calls.SET_STATE.request: attrgetter("expire_ms"),
@@ -55,15 +53,26 @@ _STRICT_FIELDS: dict[type, Callable[[Any], object]] = {
 
 def needed(request: Any) -> int:
     """The level that a request needs; 0 if every supported cluster can serve it."""
-    if isinstance(request, calls.DELETE_STATE_PREFIX.request):
+    kind: Any = type(request)
+    if kind is calls.DELETE_STATE_PREFIX.request:
         return PREFIX_DELETES
-    if isinstance(request, calls.COMMIT_STATE.request) and any(
+    if kind is calls.COMMIT_STATE.request and any(
         step.WhichOneof("step") in ("add", "put_keeping_lifetime") for step in request.steps
     ):
         return ADDS
-    fences = [*getattr(request, "fences", ()), getattr(request, "fence", None)]
-    is_foreign = any(it is not None and (it.namespace or it.cluster_id) for it in fences)
-    return FENCE_NAMESPACES if is_foreign else 0
+    has_list, has_one = _fence_fields(kind)
+    if has_list and request.fences and any(it.namespace or it.cluster_id for it in request.fences):
+        return FENCE_NAMESPACES
+    if has_one and request.HasField("fence"):
+        return FENCE_NAMESPACES if request.fence.namespace or request.fence.cluster_id else 0
+    return 0
+
+
+@functools.cache
+def _fence_fields(kind: Any) -> tuple[bool, bool]:
+    """Whether a kind of request has ``fences``, and ``fence``. A failing ``getattr`` is slow."""
+    fields = kind.DESCRIPTOR.fields_by_name
+    return "fences" in fields, "fence" in fields
 
 
 def upgrade_pending(header: ResponseHeader) -> Refused:
@@ -78,22 +87,15 @@ class Levels:
 
     def __init__(self) -> None:
         self._told: dict[str, int] = {}
-        self._heard_at = -math.inf
 
     def note(self, header: ResponseHeader) -> None:
         """Records the level in a response of the client's cluster."""
         if self._told.get(header.cluster_id, 0) < KNOWN:
             self._told[header.cluster_id] = max(self.of(header.cluster_id), header.cluster_level)
-            self._heard_at = boottime.now()
 
     def of(self, cluster: str) -> int:
         """The highest level that a cluster has told; 0 if it has told none."""
         return self._told.get(cluster, 0)
-
-    @property
-    def is_fresh(self) -> bool:
-        """Whether a cluster below :data:`KNOWN` has answered in the last few seconds."""
-        return boottime.now() - self._heard_at < _FRESH_SECONDS
 
     def path(self, call: Call[Any, Any], request: Any, cluster: str) -> str:
         """The method that a request goes to in this cluster."""

@@ -210,13 +210,13 @@ class Runtime:
     async def has_level(self, wanted: int, deadline: Deadline) -> bool:
         """Whether the client's cluster has a feature level, for a choice between two requests.
 
-        It asks only if the cluster has not answered for a few seconds, so a *no* may be that old.
+        Only a yes is remembered, so a no costs a call.
 
         Raises:
             Unavailable: it had to ask, and got no answer.
         """
         levels = self.pool.levels
-        if levels.of(self.pool.cluster) < wanted and not levels.is_fresh:
+        if levels.of(self.pool.cluster) < wanted:
             await self.read(calls.LIST_MEMBERS, ListMembersRequest(), deadline)
         return levels.of(self.pool.cluster) >= wanted
 

@@ -19,6 +19,7 @@ from holdfast._facade.flavour import (
     ReaderFacade,
     WatchFacade,
 )
+from holdfast._facade.mirror import MirrorFacade
 from holdfast.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from holdfast._facade.blocks import Failure
     from holdfast.changesources import Fence
     from holdfast.follow import Batch
+    from holdfast.mirror import Snapshot
     from holdfast.watch import Change
 
 T = TypeVar("T")
@@ -82,6 +84,22 @@ class AsyncFollower(FollowerFacade, AsyncReader):
         if self._core.is_stopping or (batch := self._core.take()) is None:
             raise StopAsyncIteration
         return batch
+
+
+class AsyncMirror(Awaiting, MirrorFacade):
+    """A mirror that takes ``async with``, and whose changes take ``async for``."""
+
+    async def changes(self) -> AsyncIterator[Snapshot]:
+        """See ``holdfast.client.Mirror.changes``."""
+        while found := self._state():
+            yield found[0]
+            await self._outcome(task.start(self._changed(found[1])))
+
+    async def __aenter__(self: T) -> T:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
 
 
 class AsyncState(Awaiting, Facade["state.State"]):

@@ -49,7 +49,8 @@ class NamedObject:
         arguments.check("name", name, "str")
         arguments.check("class_name", class_name, "str")
         self._view = view
-        self._names = (name, class_name)
+        self.context = view._context
+        self.names = (name, class_name)
         # The id, with a view that is bound to its cluster.
         self._known: tuple[State, int] | None = None
 
@@ -175,8 +176,8 @@ class NamedObject:
 
     async def _look_up(self, *, creates: bool) -> tuple[State, int] | None:
         view = self._view.for_kept_ids()
-        found = await view.find_object_id(*self._names)
+        found = await view.find_object_id(*self.names)
         if found is None and creates:
-            found = await view.get_object_id(*self._names)
+            found = await view.get_object_id(*self.names)
         # A new client learns its cluster only from its first answer.
         return None if found is None else (view.for_kept_ids(), found)

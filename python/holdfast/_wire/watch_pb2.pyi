@@ -7,19 +7,21 @@ from typing import Any as _Any, ClassVar as _ClassVar, Iterable as _Iterable, Ma
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class WatchRequest(_message.Message):
-    __slots__ = ("namespace", "from_revision", "filters", "progress_ms")
+    __slots__ = ("namespace", "from_revision", "filters", "progress_ms", "progress_at_revision")
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     FROM_REVISION_FIELD_NUMBER: _ClassVar[int]
     FILTERS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_MS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_AT_REVISION_FIELD_NUMBER: _ClassVar[int]
     namespace: str
     from_revision: int
     filters: _containers.RepeatedCompositeFieldContainer[WatchFilter]
     progress_ms: int
-    def __init__(self, namespace: _Optional[str] = ..., from_revision: _Optional[int] = ..., filters: _Optional[_Iterable[_Union[WatchFilter, _Mapping[str, _Any]]]] = ..., progress_ms: _Optional[int] = ...) -> None: ...
+    progress_at_revision: int
+    def __init__(self, namespace: _Optional[str] = ..., from_revision: _Optional[int] = ..., filters: _Optional[_Iterable[_Union[WatchFilter, _Mapping[str, _Any]]]] = ..., progress_ms: _Optional[int] = ..., progress_at_revision: _Optional[int] = ...) -> None: ...
 
 class WatchFilter(_message.Message):
-    __slots__ = ("state", "masters", "changesources", "stored_objects", "variables", "locks", "moves")
+    __slots__ = ("state", "masters", "changesources", "stored_objects", "variables", "locks", "moves", "objects")
     STATE_FIELD_NUMBER: _ClassVar[int]
     MASTERS_FIELD_NUMBER: _ClassVar[int]
     CHANGESOURCES_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +29,7 @@ class WatchFilter(_message.Message):
     VARIABLES_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     MOVES_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
     state: StateFilter
     masters: MasterFilter
     changesources: ChangeSourceFilter
@@ -34,7 +37,8 @@ class WatchFilter(_message.Message):
     variables: VariableFilter
     locks: LockFilter
     moves: MoveFilter
-    def __init__(self, state: _Optional[_Union[StateFilter, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[MasterFilter, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[ChangeSourceFilter, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[StoredObjectFilter, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[VariableFilter, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[LockFilter, _Mapping[str, _Any]]] = ..., moves: _Optional[_Union[MoveFilter, _Mapping[str, _Any]]] = ...) -> None: ...
+    objects: ObjectFilter
+    def __init__(self, state: _Optional[_Union[StateFilter, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[MasterFilter, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[ChangeSourceFilter, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[StoredObjectFilter, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[VariableFilter, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[LockFilter, _Mapping[str, _Any]]] = ..., moves: _Optional[_Union[MoveFilter, _Mapping[str, _Any]]] = ..., objects: _Optional[_Union[ObjectFilter, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class StateFilter(_message.Message):
     __slots__ = ("object_id", "name_prefix")
@@ -43,6 +47,12 @@ class StateFilter(_message.Message):
     object_id: int
     name_prefix: str
     def __init__(self, object_id: _Optional[int] = ..., name_prefix: _Optional[str] = ...) -> None: ...
+
+class ObjectFilter(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class MasterFilter(_message.Message):
     __slots__ = ("master_id",)
@@ -91,7 +101,7 @@ class WatchResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., events: _Optional[_Iterable[_Union[WatchEvent, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class WatchEvent(_message.Message):
-    __slots__ = ("revision", "object_created", "state_put", "state_deleted", "master_changed", "changesource_changed", "creator_changed", "stored_object_changed", "variable_changed", "lock_changed", "move_changed")
+    __slots__ = ("revision", "object_created", "state_put", "state_deleted", "master_changed", "changesource_changed", "creator_changed", "stored_object_changed", "variable_changed", "lock_changed", "move_changed", "object_dropped")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     OBJECT_CREATED_FIELD_NUMBER: _ClassVar[int]
     STATE_PUT_FIELD_NUMBER: _ClassVar[int]
@@ -103,6 +113,7 @@ class WatchEvent(_message.Message):
     VARIABLE_CHANGED_FIELD_NUMBER: _ClassVar[int]
     LOCK_CHANGED_FIELD_NUMBER: _ClassVar[int]
     MOVE_CHANGED_FIELD_NUMBER: _ClassVar[int]
+    OBJECT_DROPPED_FIELD_NUMBER: _ClassVar[int]
     revision: int
     object_created: ObjectCreated
     state_put: StatePut
@@ -114,7 +125,8 @@ class WatchEvent(_message.Message):
     variable_changed: VariableChanged
     lock_changed: LockChanged
     move_changed: MoveChanged
-    def __init__(self, revision: _Optional[int] = ..., object_created: _Optional[_Union[ObjectCreated, _Mapping[str, _Any]]] = ..., state_put: _Optional[_Union[StatePut, _Mapping[str, _Any]]] = ..., state_deleted: _Optional[_Union[StateDeleted, _Mapping[str, _Any]]] = ..., master_changed: _Optional[_Union[MasterChanged, _Mapping[str, _Any]]] = ..., changesource_changed: _Optional[_Union[ChangeSourceChanged, _Mapping[str, _Any]]] = ..., creator_changed: _Optional[_Union[CreatorChanged, _Mapping[str, _Any]]] = ..., stored_object_changed: _Optional[_Union[StoredObjectChanged, _Mapping[str, _Any]]] = ..., variable_changed: _Optional[_Union[VariableChanged, _Mapping[str, _Any]]] = ..., lock_changed: _Optional[_Union[LockChanged, _Mapping[str, _Any]]] = ..., move_changed: _Optional[_Union[MoveChanged, _Mapping[str, _Any]]] = ...) -> None: ...
+    object_dropped: ObjectDropped
+    def __init__(self, revision: _Optional[int] = ..., object_created: _Optional[_Union[ObjectCreated, _Mapping[str, _Any]]] = ..., state_put: _Optional[_Union[StatePut, _Mapping[str, _Any]]] = ..., state_deleted: _Optional[_Union[StateDeleted, _Mapping[str, _Any]]] = ..., master_changed: _Optional[_Union[MasterChanged, _Mapping[str, _Any]]] = ..., changesource_changed: _Optional[_Union[ChangeSourceChanged, _Mapping[str, _Any]]] = ..., creator_changed: _Optional[_Union[CreatorChanged, _Mapping[str, _Any]]] = ..., stored_object_changed: _Optional[_Union[StoredObjectChanged, _Mapping[str, _Any]]] = ..., variable_changed: _Optional[_Union[VariableChanged, _Mapping[str, _Any]]] = ..., lock_changed: _Optional[_Union[LockChanged, _Mapping[str, _Any]]] = ..., move_changed: _Optional[_Union[MoveChanged, _Mapping[str, _Any]]] = ..., object_dropped: _Optional[_Union[ObjectDropped, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class ObjectCreated(_message.Message):
     __slots__ = ("object_id", "name", "class_name")
@@ -125,6 +137,14 @@ class ObjectCreated(_message.Message):
     name: str
     class_name: str
     def __init__(self, object_id: _Optional[int] = ..., name: _Optional[str] = ..., class_name: _Optional[str] = ...) -> None: ...
+
+class ObjectDropped(_message.Message):
+    __slots__ = ("name", "class_name")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CLASS_NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    class_name: str
+    def __init__(self, name: _Optional[str] = ..., class_name: _Optional[str] = ...) -> None: ...
 
 class StatePut(_message.Message):
     __slots__ = ("object_id", "name", "value")

@@ -4,6 +4,7 @@
 //! revisions and pages.
 
 pub mod cluster;
+pub mod follow;
 pub mod locks;
 pub mod namespaces;
 pub mod owners;
@@ -38,7 +39,7 @@ pub const STATE: &str = "holdfast.state/v1";
 pub const STATE_DEL: &str = "holdfast.state.del/v1";
 /// The outcome of a delete by prefix.
 pub const STATE_DEL_PREFIX: &str = "holdfast.state.del-prefix/v1";
-/// A [`state::Batch`].
+/// A [`follow::Batch`].
 pub const STATE_FOLLOW: &str = "holdfast.state.follow/v1";
 /// The answer [`state::Object::set`].
 pub const STATE_SET: &str = "holdfast.state.set/v1";

@@ -1,9 +1,8 @@
 //! Objects and their values as JSON.
 
-use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{STATE_FOLLOW, bytes, number};
+use super::{bytes, number};
 
 /// An object. Both parts may contain a slash, so lists have them beside `object`.
 pub struct Object<'a> {
@@ -11,40 +10,6 @@ pub struct Object<'a> {
     pub class: &'a str,
     /// The object's name.
     pub name: &'a str,
-}
-
-/// The values that one revision has written, as `follow` delivers them.
-///
-/// A node writes one for each change and consumer, so it is serialised without a [`Value`] in between. The fields are
-/// sorted, as those of a `Value` are.
-#[derive(Serialize)]
-pub struct Batch<'a> {
-    after_gap: bool,
-    cursor: &'a str,
-    items: Vec<Written<'a>>,
-    revision: Value,
-    schema: &'static str,
-}
-
-#[derive(Serialize)]
-struct Written<'a> {
-    key: &'a str,
-    value: Option<Value>,
-}
-
-impl<'a> Batch<'a> {
-    /// `values` has each key with its value, or with `None` if it was deleted.
-    pub fn new(
-        revision: u64,
-        cursor: &'a str,
-        after_gap: bool,
-        values: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
-    ) -> Batch<'a> {
-        let written = |(key, value): (_, Option<_>)| Written { key, value: value.map(bytes) };
-        let mut items = Vec::from_iter(values.into_iter().map(written));
-        items.sort_unstable_by_key(|item| item.key);
-        Batch { after_gap, cursor, items, revision: number(revision), schema: STATE_FOLLOW }
-    }
 }
 
 /// The outcome of a commit that was written. Only one with adds has the member `sums`.

@@ -168,6 +168,9 @@ pub(crate) enum StateVerb {
         /// Resume after the batch with this cursor; if empty, begin with the oldest value
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
+        /// Say when all present values are printed, and print an empty batch at least every 5 s while nothing changes
+        #[arg(long)]
+        progress: bool,
     },
     /// Export all rows of the namespace with their ids, as JSON lines or into a Buildbot database
     Export {
@@ -252,7 +255,8 @@ const FOLLOW_HELP: &str = "\
 Prints one batch for each revision, as one line with -o jsonl. Store its cursor after handling it. \
 If the nodes no longer have the history, only the latest value of each key is printed, and only the deletes of keys \
 that this process has seen. The first batch after such a gap, which may be empty, begins with a line gap; in JSON it has \
-after_gap set to true. A cursor outlasts a restore that has all the writes that it has seen.";
+after_gap set to true. The batch that completes the present values, after the start and after each gap, has \
+caught_up set to true; as text, only --progress prints a line caught-up. A cursor outlasts a restore that has all the writes that it has seen.";
 
 const IMPORT_HELP: &str = "\
 An export is imported with its ids, and refused if it is incomplete. To load values, write one on each line; \

@@ -1,9 +1,9 @@
 //! `holdfast state follow`: prints the values of an object in batches, each with the cursor to resume from.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use holdfast_client::{Batch, Error, Reason};
-use holdfast_report::schema;
+use holdfast_client::{Error, Reason};
+use holdfast_report::schema::follow::Batch;
 
 use super::source::Source;
 use crate::cluster::Connection;
@@ -12,27 +12,44 @@ use crate::words::ObjectName;
 
 /// How often an object that does not exist yet is looked up.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often `--progress` tells that it still does not exist.
+const REPORT_EVERY: Duration = Duration::from_secs(3);
 const START_AGAIN: &str = "follow without --after to get all present values again";
 const MIRROR_STARTS_AGAIN: &str = "a mirror drops its copy, and follows without --after";
 const RESUME: &str = "follow again with --after and the last cursor, which can outlast a restore";
+
+/// Prints batches as text or as JSON.
+pub(super) struct Printer {
+    lines: LineBuffer,
+    format: Format,
+    reports_progress: bool,
+    /// Whether a batch has said `caught_up` since the last gap.
+    has_caught_up: bool,
+}
 
 pub(super) async fn run(
     connection: &Connection,
     object: &ObjectName,
     after: Option<&str>,
-    output: Output,
+    mut printer: Printer,
 ) -> Outcome<Exit> {
     leave_with_reader();
     // Scripts read JSON from this command for days, and their logs should say why nothing arrives.
     let notes = Output { format: Format::Text };
-    let id = found(connection, object, after, notes).await?;
+    let id = found(connection, object, after, notes, &mut printer).await?;
     let cluster = connection.client.cluster_id();
-    let mut follower = connection.client.state().follow(id, after);
-    let mut lines = LineBuffer::new();
+    let follower = connection.client.state().follow(id, after);
+    let mut follower = if printer.reports_progress { follower.with_progress() } else { follower };
     let error = loop {
         let outage = |error: &Error| notes.note(&format!("waiting for the cluster: {error}"));
-        match lines.wait_for(follower.next_reporting(outage)).await {
-            Ok(batch) => print(&mut lines, &batch, output),
+        match printer.lines.wait_for(follower.next_reporting(outage)).await {
+            Ok(batch) => printer.print(Batch {
+                revision: batch.revision,
+                cursor: Some(&batch.cursor),
+                after_gap: batch.after_gap,
+                caught_up: batch.caught_up,
+                items: batch.values.iter().map(|(key, it)| (&key[..], it.as_deref())).collect(),
+            }),
             Err(error) => break error,
         }
     };
@@ -54,8 +71,9 @@ async fn found(
     object: &ObjectName,
     after: Option<&str>,
     notes: Output,
+    printer: &mut Printer,
 ) -> Outcome<i64> {
-    let (state, mut was_down) = (connection.client.state(), None);
+    let (state, mut was_down, mut report_due) = (connection.client.state(), None, Instant::now());
     loop {
         let (is_down, awaited) = match state.find_object_id(&object.name, &object.class).await {
             Ok(Some(id)) => return Ok(id),
@@ -69,29 +87,51 @@ async fn found(
         if was_down.replace(is_down) != Some(is_down) {
             notes.note(&format!("waiting for {awaited}"));
         }
+        if printer.reports_progress && !is_down && Instant::now() >= report_due {
+            let items = Vec::new();
+            printer.print(Batch {
+                revision: 0,
+                cursor: None,
+                after_gap: false,
+                caught_up: true,
+                items,
+            });
+            printer.lines.flush();
+            report_due = Instant::now() + REPORT_EVERY;
+        }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-fn print(lines: &mut LineBuffer, batch: &Batch, output: Output) {
-    let Batch { revision, values, cursor, after_gap, .. } = batch;
-    match output.format {
-        Format::Text => {
-            if *after_gap {
-                lines.text("gap");
-            }
-            for (key, value) in values {
-                lines.text(&match value {
-                    Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
-                    None => format!("{revision}  {key}  deleted"),
-                });
-            }
-            lines.text(&format!("cursor  {cursor}"));
+impl Printer {
+    pub(super) fn new(output: Output, reports_progress: bool) -> Printer {
+        let (lines, format) = (LineBuffer::new(), output.format);
+        Printer { lines, format, reports_progress, has_caught_up: false }
+    }
+
+    fn print(&mut self, mut batch: Batch<'_>) {
+        self.has_caught_up &= !batch.after_gap;
+        batch.caught_up = batch.caught_up && !std::mem::replace(&mut self.has_caught_up, true);
+        match self.format {
+            Format::Text => self.print_text(&batch),
+            // As in a watch, `-o json` prints one object per line too.
+            Format::Json | Format::Jsonl => self.lines.json_text(batch.line()),
         }
-        // As in a watch, `-o json` prints one object per line too.
-        Format::Json | Format::Jsonl => {
-            let values = values.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
-            lines.json(&schema::state::Batch::new(*revision, cursor, *after_gap, values));
+    }
+
+    fn print_text(&mut self, Batch { revision, cursor, after_gap, caught_up, items }: &Batch<'_>) {
+        if *after_gap {
+            self.lines.text("gap");
         }
+        for (key, value) in items {
+            self.lines.text(&match value {
+                Some(value) => format!("{revision}  {key}  = {}", bytes_line(value)),
+                None => format!("{revision}  {key}  deleted"),
+            });
+        }
+        if *caught_up && self.reports_progress {
+            self.lines.text("caught-up");
+        }
+        self.lines.text(&cursor.map_or("absent".to_owned(), |cursor| format!("cursor  {cursor}")));
     }
 }

@@ -18,6 +18,7 @@ use holdfast_client::{Created, State, Written};
 use holdfast_report::schema;
 use serde_json::{Value, json};
 
+use self::follow::Printer;
 use super::fence::FenceArgs;
 use super::{remove, stray, watch};
 use crate::cluster::{CallArgs, Connection};
@@ -106,8 +107,8 @@ async fn carry_out(connection: &Connection, args: &StateArgs, output: Output) ->
             key_of(object, prefix.as_deref().unwrap_or_default(), fence, None).delete_prefix().await
         }
         StateVerb::Txn { steps, fence } => txn::run(connection, fence, steps, output).await,
-        StateVerb::Follow { object, after } => {
-            follow::run(connection, object, after.as_deref(), output).await
+        StateVerb::Follow { object, after, progress } => {
+            follow::run(connection, object, after.as_deref(), Printer::new(output, *progress)).await
         }
         StateVerb::Drop { object, force, fence } => {
             let id = Source::cluster(connection, false).existing(object).await?;

@@ -25,9 +25,9 @@ const LOOKUPS_MAX: u32 = 3;
 /// [removed](crate::Removal) or the cluster was replaced.
 #[derive(Debug, Clone)]
 pub struct JsonObject {
-    state: State,
-    name: Arc<str>,
-    class_name: Arc<str>,
+    pub(in crate::api) state: State,
+    pub(in crate::api) name: Arc<str>,
+    pub(in crate::api) class_name: Arc<str>,
     /// A std lock, held only to copy or replace the id.
     known: Arc<Mutex<Option<Id>>>,
 }
@@ -333,6 +333,6 @@ pub(super) fn encode<T: Serialize + ?Sized>(key: &str, value: &T) -> Result<Vec<
     finite::to_json(value).map_err(|cause| JsonError::Encode { key: key.to_owned(), cause })
 }
 
-fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, JsonError> {
+pub(in crate::api) fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, JsonError> {
     serde_json::from_slice(bytes).map_err(|cause| JsonError::Decode { key: key.to_owned(), cause })
 }

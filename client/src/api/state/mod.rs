@@ -375,7 +375,7 @@ impl State {
         self.client.namespace().to_owned()
     }
 
-    fn object_request(
+    pub(in crate::api) fn object_request(
         &self,
         name: &str,
         class_name: &str,

@@ -172,7 +172,7 @@ pub(in crate::api) fn change(event: proto::WatchEvent) -> Option<Change> {
         Wire::VariableChanged(proto::VariableChanged { key, version }) => {
             Event::Variable { key, version: (version != 0).then_some(version) }
         }
-        Wire::LockChanged(_) | Wire::MoveChanged(_) => return None,
+        Wire::LockChanged(_) | Wire::MoveChanged(_) | Wire::ObjectDropped(_) => return None,
     };
     Some(Change { revision, event })
 }
@@ -192,7 +192,7 @@ impl Numbered for proto::watch_filter::What {
             Self::Changesources(source) => source.changesource_id.each(Sort::ChangeSource, each),
             Self::StoredObjects(object) => object.object_id.each(Sort::StoredObject, each),
             Self::Locks(lock) => lock.lease_id.each(Sort::Lease, each),
-            Self::Variables(_) | Self::Moves(_) => {}
+            Self::Variables(_) | Self::Moves(_) | Self::Objects(_) => {}
         }
     }
 }
@@ -213,7 +213,7 @@ impl Numbered for proto::watch_event::Event {
                 source.master_id.each(Sort::Master, each);
             }
             Self::StoredObjectChanged(object) => object.object_id.each(Sort::StoredObject, each),
-            Self::VariableChanged(_) | Self::MoveChanged(_) => {}
+            Self::VariableChanged(_) | Self::MoveChanged(_) | Self::ObjectDropped(_) => {}
             Self::LockChanged(lock) => lock.lease_id.each(Sort::Lease, each),
         }
     }

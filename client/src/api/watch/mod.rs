@@ -15,15 +15,17 @@ pub(super) mod events;
 mod position;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
 
 use self::events::{Change, WatchFilter, change, filter};
+pub(super) use self::position::PROGRESS;
 use self::position::{Position, SILENCE_MAX, Stream};
 use crate::base::{Errand, Error, Header};
-use crate::engine::{Answer, Client};
+use crate::engine::{Answer, Client, ClusterId};
 
 /// Options of a watch. [`WatchOptions::default`] watches all changes in the namespace from now on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -85,7 +87,16 @@ impl Watch {
         from_revision: Option<u64>,
     ) -> Watch {
         let cursor = from_revision.map(|from| from.saturating_sub(1));
-        let position = Position { client, cluster: None, filters, cursor, last: None };
+        let position = Position {
+            client,
+            cluster: None,
+            filters,
+            cursor,
+            last: None,
+            sound: None,
+            progress: PROGRESS,
+            progress_at: 0,
+        };
         Watch {
             position,
             received: VecDeque::new(),
@@ -93,6 +104,27 @@ impl Watch {
             stream: None,
             connecting: Errand::new(),
         }
+    }
+
+    /// Binds an unopened watch to the cluster of its first revision, and sets how often an idle node reports.
+    pub(super) fn of_cluster(mut self, cluster: Option<ClusterId>, progress: Duration) -> Watch {
+        (self.position.cluster, self.position.progress) = (cluster, progress);
+        self
+    }
+
+    /// Asks for a response as soon as the watch has reached a revision, even if no change matches. An open stream is
+    /// replaced for that. All received changes must be taken.
+    pub(super) fn report_at(&mut self, revision: u64) {
+        if revision > self.revision() && revision != self.position.progress_at {
+            self.position.progress_at = revision;
+            self.position.sound = self.stream.take().map(|it| it.endpoint.address().clone());
+            self.connecting = Errand::new();
+        }
+    }
+
+    /// Whether a node serves the watch now.
+    pub(super) fn is_open(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Returns the revision up to which all changes were reported. To resume, start a new watch one revision later.
@@ -205,6 +237,7 @@ impl Watch {
     fn break_off(&mut self) {
         if let Some(stream) = self.stream.take() {
             self.position.last = Some(stream.endpoint.address().clone());
+            self.position.sound = None;
             self.position.client.pool().refresh();
         }
     }

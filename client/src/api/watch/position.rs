@@ -13,8 +13,8 @@ use crate::engine::{
     Answer, Attempts, Client, ClusterId, Endpoint, Pool, SILENCE, backoff, meant_for, stub,
 };
 
-/// While a node has no changes to report, it sends its current revision. The client requests this interval for that.
-const PROGRESS: Duration = Duration::from_secs(1);
+/// While a node has no changes to report, it sends its current revision. By default, the client asks for this interval.
+pub(in crate::api) const PROGRESS: Duration = Duration::from_secs(1);
 /// A stream counts as broken if it sends nothing for this long.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Rounds for which a refusal waits for nodes that cannot serve yet: about a second in all.
@@ -31,6 +31,12 @@ pub(super) struct Position {
     pub(super) cursor: Option<u64>,
     /// The address of the node whose stream broke most recently. A reconnect tries the other endpoints first.
     pub(super) last: Option<Arc<str>>,
+    /// The address of the node whose sound stream the client has just closed. A reconnect tries it first.
+    pub(super) sound: Option<Arc<str>>,
+    /// How often a node without changes reports its revision. At most [`PROGRESS`].
+    pub(super) progress: Duration,
+    /// A node also reports its revision as soon as it has reached this one.
+    pub(super) progress_at: u64,
 }
 
 #[derive(Debug)]
@@ -118,7 +124,14 @@ impl Position {
         let mut endpoints = pool.in_order();
         endpoints.sort_by_cached_key(|endpoint| {
             let has_failed = self.last.as_ref() == Some(endpoint.address());
-            (has_failed, endpoint.is_avoided(), pool.rank(endpoint), rand::random::<u32>())
+            let is_other = self.sound.as_ref() != Some(endpoint.address());
+            (
+                has_failed,
+                endpoint.is_avoided(),
+                is_other,
+                pool.rank(endpoint),
+                rand::random::<u32>(),
+            )
         });
         endpoints
     }
@@ -128,7 +141,8 @@ impl Position {
             namespace: self.client.namespace().to_owned(),
             from_revision: self.cursor.map_or(0, |cursor| cursor + 1),
             filters: self.filters.clone(),
-            progress_ms: u32::try_from(PROGRESS.as_millis()).unwrap_or(0),
+            progress_ms: u32::try_from(self.progress.as_millis()).unwrap_or(0),
+            progress_at_revision: self.progress_at,
         }
     }
 

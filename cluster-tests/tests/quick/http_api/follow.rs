@@ -78,7 +78,9 @@ async fn as_printed(
         let sent = stream.data()?;
         // Line readers would split the event at these.
         ensure!(!sent.contains(['\u{85}', '\u{2028}', '\u{2029}']), "{sent:?}");
-        assert_eq!(serde_json::from_str::<Value>(&sent)?, serde_json::from_str::<Value>(&printed)?);
+        // The stream may have begun earlier, and so caught up earlier.
+        let unmarked = |line: &str| line.replace("\"caught_up\":true", "\"caught_up\":false");
+        assert_eq!(unmarked(&sent), unmarked(&printed));
         batches.push(sent);
     }
     Ok(batches)
@@ -105,6 +107,13 @@ async fn it_starts_and_resumes_like_the_command() -> anyhow::Result<()> {
     let changes = as_printed(&cluster, &mut early, &first, 5).await?;
     as_printed(&cluster, &mut Stream::open(caller, query, "")?, "", 3).await?;
     let resume = format!("{query}&after=%EF%BB%BF{}%0A", first.replace('%', "%25"));
+    state.get_object_id("unrelated", "cli").await?;
+    for (query, count) in [(query, 3), (&resume, 5)] {
+        let mut stream = Stream::open(caller, query, "")?;
+        for nth in 1..=count {
+            assert_eq!(stream.data()?.contains("\"caught_up\":true"), nth == count);
+        }
+    }
     assert_eq!(Stream::open(caller, &resume, "")?.data()?, changes[0]);
     assert_eq!(Stream::open(caller, &resume, &cursor(&changes[2])?)?.data()?, changes[3]);
     early.until(": alive")?;
@@ -159,5 +168,25 @@ async fn it_refuses_foreign_cursors_and_ends_with_its_object_or_credential() -> 
     assert_eq!(refusal(404, "o", &after)?, "absent");
     put("o")?;
     assert_eq!(refusal(400, "o", &after)?, "bad-request");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_batches_tell_a_quiet_object_from_an_outage() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let (caller, object) =
+        (&Caller::of(&cluster, 0), format!("object=o&namespace={}", cluster.namespace()));
+    let mut early = Stream::open(caller, &format!("{object}&progress=true"), "")?;
+    let absent = r#"{"after_gap":false,"caught_up":true,"cursor":null,"items":[],"revision":"0","#;
+    ensure!(early.until("data: ")?.starts_with(absent));
+    expect(caller, 201, &format!("PUT /v1/state?{object}&key=k"), &[], "1")?;
+    let first = early.data()?;
+    ensure!(first.contains(r#""caught_up":false"#) && first.contains(r#""key":"k""#), "{first}");
+
+    let mut resumed = Stream::open(caller, &format!("{object}&progress=true"), &cursor(&first)?)?;
+    for is_first in [true, false] {
+        let batch: Value = serde_json::from_str(&resumed.data()?)?;
+        assert_eq!((&batch["caught_up"], batch["items"].get(0)), (&is_first.into(), None));
+    }
     cluster.finish().await
 }

@@ -44,6 +44,7 @@ async fn the_blocks_run() -> Outcome {
     lifetimes(client.clone()).await?;
     commit(client.clone()).await?;
     consume_a_poll(client.clone()).await?;
+    mirror(client.clone()).await?;
     state(client.clone()).await?;
     errors(client.clone()).await?;
     leases(client.clone()).await?;
@@ -239,6 +240,18 @@ async fn consume_a_poll(client: holdfast_client::Client) -> Outcome {
         ended = consumer(client.clone()) => return Err(format!("it has ended: {ended:?}").into()),
         cursor = wait_for("a stored cursor", HANG, stored) => assert!(!cursor??.is_empty()),
     }
+    Ok(())
+}
+
+async fn mirror(client: holdfast_client::Client) -> Outcome {
+    let values = client.state().object("flags", "app");
+    let flags = values.mirror().await?; // returns when the copy is complete
+    flags.wait_for(values.set("new-checkout", &true).await?.revision).await?;
+    assert_eq!(flags.get("new-checkout")?, Some(true)); // makes no call
+
+    let mut changes = flags.changes();
+    let state = changes.next().await?; // first the present state, then each later one
+    assert_eq!(Vec::from_iter(state.keys()), ["new-checkout"]);
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! A follower delivers the latest value of each key in order, and long lists are printed whole.
 // guarantee: follow
 
+use std::collections::BTreeSet;
+
 use anyhow::Context as _;
 use holdfast_client::{Follower, Row};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
@@ -113,6 +115,7 @@ async fn a_gap_of_only_deletes_is_reported_once() -> anyhow::Result<()> {
     let mut mirror = state.follow(object, Some(&first.cursor));
     let empty = tokio::time::timeout(HANG, mirror.next()).await??;
     assert!(!first.after_gap && empty.after_gap && empty.values.is_empty());
+    assert!(first.caught_up && empty.caught_up);
     let script = r#"holdfast state follow o --after "$0" -o jsonl | head -1"#;
     let line =
         String::from_utf8(shell(&cluster)?.args(["-c", script, &first.cursor]).output()?.stdout)?;
@@ -125,6 +128,42 @@ async fn a_gap_of_only_deletes_is_reported_once() -> anyhow::Result<()> {
     assert!(!mirror.next().await?.after_gap);
     let plain = state.follow(object, Some(&first.cursor)).next().await?;
     assert!(plain.after_gap && plain.values.contains_key("new"));
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mark_waits_for_a_key_that_is_rewritten_between_two_pages() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let state = cluster.client().with_namespace(&cluster.namespace()).state();
+    let object = state.get_object_id("o", "cli").await?;
+    let mut told = state.follow(object, None).with_progress();
+    let empty = told.next().await?;
+    assert!(empty.caught_up && empty.values.is_empty());
+    // The first value fills a page.
+    state.set(object, "a", vec![0; 1 << 20]).await?;
+    state.set(object, "z", "0").await?;
+    let rewrite = async {
+        for nth in 1_u64.. {
+            state.set(object, "z", nth.to_string()).await?;
+        }
+        anyhow::bail!("it has run out of numbers")
+    };
+    let start = async {
+        for after in [None, Some(empty.cursor.as_str())].repeat(3) {
+            let (mut follower, mut keys) = (state.follow(object, after), BTreeSet::new());
+            loop {
+                let batch = follower.next().await?;
+                keys.extend(batch.values.into_keys());
+                if batch.caught_up {
+                    break assert_eq!(keys.len(), 2);
+                }
+            }
+            assert!(!follower.next().await?.caught_up);
+        }
+        anyhow::Ok(())
+    };
+    tokio::select! { failed = rewrite => failed, done = start => done }?;
+    while !tokio::time::timeout(HANG, told.next()).await??.values.is_empty() {}
     cluster.finish().await
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod fences;
 mod follow;
 mod json;
 mod lifetimes;
+mod mirror;
 pub(crate) mod races;
 mod removal;
 mod stray;

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use holdfast_client::Step;
 use holdfast_cluster_tests::{
     Cluster, Options, Percentiles, bound, cpu_time, holdfast, is_full, millis, report, scale, skip,
 };
@@ -93,16 +94,41 @@ async fn an_object_above_the_budget_is_followed_and_a_slow_reader_is_cut_off() -
     for _ in 0..values {
         ensure!(quick.data()?.len() > MIB);
     }
-    let in_flight = async || {
+    let cut_off = async || {
         let page = Exposition::of(&site.cluster, site.leader).await.ok()?;
-        page.value("holdfast_in_flight_bytes").filter(|bytes| *bytes >= MIB as f64)
+        page.value(r#"holdfast_refusals_total{reason="SLOW_READER"}"#).filter(|count| *count > 0.0)
     };
-    site.cluster.wait("the unread events count", in_flight).await?;
-    site.in_flight(0).await?;
+    site.cluster.wait("the slow reader is cut off", cut_off).await?;
     ensure!((0..values).any(|_| slow.data().is_err()), "the slow reader was waited for");
     // The other stream has outlasted the first deadline of its connection.
     expect(&site.caller, 200, &format!("PUT {VALUE}"), &[], "1")?;
     quick.data()?;
+    site.cluster.finish().await
+}
+
+// guarantee: follow
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_is_larger_as_json_than_the_budget_reaches_all_consumers()
+-> anyhow::Result<()> {
+    let Some(site) = Site::start(1, &LIMIT_BYTES.to_string()).await? else { return Ok(()) };
+    let cgroup = is_full().then(|| Cgroup::limit(site.pid, LIMIT_BYTES)).transpose()?;
+    let open = |_| Stream::open(&site.caller, "object=zeros", "");
+    let streams = (0..scale(20, 2)).map(open).collect::<anyhow::Result<Vec<_>>>()?;
+    let (peak, began) = (Peak::from_now(site.pid)?, Instant::now());
+    let read = |mut it: Stream| std::thread::spawn(move || it.until("data: ").map(|it| it.len()));
+    let (readers, values) = (Vec::from_iter(streams.into_iter().map(read)), scale(8, 3));
+    let step = |nth| Step::put_bytes(("zeros", "cli"), &format!("{nth}"), vec![0; 1_000_000]);
+    ensure!(site.cluster.client().state().commit((0..values).map(step)).await?.committed);
+    let answered = began.elapsed();
+    for reader in readers {
+        ensure!(reader.join().expect("it reads")? > values * 6_000_000);
+    }
+    let (peak, growth) = peak.bytes_and_growth()?;
+    let figures = format!("answered in {answered:?}, read in {:?}", began.elapsed());
+    let memory = format!("peak {} MiB, {} more than before", peak / MIB, growth / MIB);
+    report("a large commit for many consumers", format!("{figures}; {memory}"));
+    ensure!(peak < LIMIT_BYTES);
+    drop(cgroup);
     site.cluster.finish().await
 }
 

@@ -1,5 +1,6 @@
 //! Object state: racing writes, watches and removal, under faults.
 
+mod cancelled_follow;
 mod commits;
 mod consumers;
 pub(crate) mod counter;

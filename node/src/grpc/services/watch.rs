@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::removal::Id;
+use holdfast_machine::removal::{self, Gone, Id};
 use holdfast_machine::{Event, changesources, locks, masters, objects, stm, values};
 use holdfast_proto::v1;
 
@@ -59,7 +59,8 @@ pub(super) async fn watch(
     let from = ids.check(&call, &namespace, cursor).await?;
     Ok(feed::stream(call.node, "watch", |feed| async move {
         let (_permit, watch) = (permit, Watch::new(&feed.node.applied, filters, from));
-        Watcher { feed, progress, start: cursor, ids, removed: None }.run(watch).await
+        let progress_at = request.progress_at_revision;
+        Watcher { feed, progress, progress_at, start: cursor, ids, removed: None }.run(watch).await
     }))
 }
 
@@ -67,6 +68,8 @@ pub(super) async fn watch(
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
+    /// The client wants to be told as soon as the stream has reached this revision.
+    progress_at: u64,
     /// The client wants the changes after this revision. The watch may begin earlier, to see a removal.
     start: u64,
     ids: WatchedIds,
@@ -105,10 +108,13 @@ impl Watcher {
     async fn gather(&mut self, watch: &mut Watch, sent: u64) -> Result<Vec<v1::WatchEvent>> {
         let begin = runtime::now();
         let ended = loop {
+            if (sent + 1..=watch.cursor()).contains(&self.progress_at) {
+                return Ok(Vec::new());
+            }
             let idle = self.progress.saturating_sub(begin.elapsed());
             let check_in = self.feed.node.stale_check_in();
             let step = tokio::select! {
-                step = watch.next(idle.min(check_in)) => step,
+                step = watch.next_or_reach(idle.min(check_in), self.progress_at) => step,
                 status = self.feed.closed() => return Err(status),
             };
             let run = match step {
@@ -159,6 +165,7 @@ fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Fi
     let read = |filter: v1::WatchFilter| {
         let (kind, id, name) = match filter.what? {
             What::State(it) => (Kind::State, it.object_id.cast_unsigned(), it.name_prefix.into()),
+            What::Objects(it) => (Kind::Object, 0, it.name.into()),
             What::Masters(it) => (Kind::Master, it.master_id.cast_unsigned(), Vec::new()),
             What::Changesources(it) => {
                 (Kind::ChangeSource, it.changesource_id.cast_unsigned(), Vec::new())
@@ -174,7 +181,7 @@ fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Fi
     filters.ok_or_else(|| "filters: a filter is empty".to_owned())
 }
 
-/// `None` for a removal, which released clients could not represent.
+/// `None` for the removals that no filter of a request can select.
 fn to_wire(revision: u64, event: &Event) -> Option<v1::WatchEvent> {
     use v1::watch_event::Event as Wire;
     let event = match event.clone() {
@@ -222,6 +229,9 @@ fn to_wire(revision: u64, event: &Event) -> Option<v1::WatchEvent> {
             Wire::LockChanged(v1::LockChanged { name, slot, lease_id, token })
         }
         Event::Move(event) => Wire::MoveChanged(v1::MoveChanged { token: event.token }),
+        Event::Removed(removal::Event { gone: Gone::Object { name, class_name }, .. }) => {
+            Wire::ObjectDropped(v1::ObjectDropped { name, class_name })
+        }
         Event::Removed(_) => return None,
     };
     Some(v1::WatchEvent { revision, event: Some(event) })

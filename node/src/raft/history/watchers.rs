@@ -10,18 +10,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_machine::removal::{Gone, Id};
+use holdfast_machine::removal::{self, Gone, Id};
 use holdfast_machine::{Event, objects, values};
 use tokio::sync::Notify;
 
 /// The value of `unread` for a watcher that has read everything.
 const NOTHING_UNREAD: u64 = u64::MAX;
 
+/// The kind, id and name of an event, which are what filters match on.
+type Subject<'a> = (Kind, u64, &'a [u8]);
+
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// Object state. Filters match on the object's id and the value's name.
     State,
+    /// The creation or the drop of an object. Filters match on its name. These events have another kind, too.
+    Object,
     Master,
     ChangeSource,
     StoredObject,
@@ -42,7 +47,7 @@ pub(crate) struct Filter {
     pub(crate) kind: Kind,
     /// The id to match; 0 matches all ids.
     pub(crate) id: u64,
-    /// The name prefix to match, or the whole name for a lock. An empty value matches all names.
+    /// The name prefix to match, or the whole name for a lock or an object. An empty value matches all names.
     pub(crate) name: Vec<u8>,
 }
 
@@ -88,8 +93,9 @@ impl Filter {
     }
 
     fn passes(&self, event: &Event) -> bool {
-        let (kind, id, name) = subject(event);
-        let is_whole = kind == Kind::Lock && !self.name.is_empty();
+        let subject = if self.kind == Kind::Object { object(event) } else { Some(subject(event)) };
+        let Some((kind, id, name)) = subject else { return false };
+        let is_whole = matches!(kind, Kind::Lock | Kind::Object) && !self.name.is_empty();
         kind == self.kind
             && (self.id == 0 || self.id == id)
             && if is_whole { name == self.name } else { name.starts_with(&self.name) }
@@ -156,7 +162,13 @@ impl Watchers {
 
     /// Marks the revision of an event as unread for the watchers that the event concerns.
     pub(crate) fn mark(&self, event: &Event, revision: u64, marked: &mut Marked) {
-        let (kind, id, name) = subject(event);
+        for subject in std::iter::once(subject(event)).chain(object(event)) {
+            self.mark_as(subject, event, revision, marked);
+        }
+    }
+
+    fn mark_as(&self, subject: Subject<'_>, event: &Event, revision: u64, marked: &mut Marked) {
+        let (kind, id, name) = subject;
         let mut key = Filter::all(&Arc::from(event.namespace()), kind);
         for id in std::iter::once(0).chain((id != 0).then_some(id)) {
             key.id = id;
@@ -199,8 +211,17 @@ impl Marked {
     }
 }
 
-/// Extracts the kind, id and name of an event, which are what filters match on.
-fn subject(event: &Event) -> (Kind, u64, &[u8]) {
+/// The second subject of an event that creates or drops an object.
+fn object(event: &Event) -> Option<Subject<'_>> {
+    let (Event::State(values::Event::ObjectCreated { name, .. })
+    | Event::Removed(removal::Event { gone: Gone::Object { name, .. }, .. })) = event
+    else {
+        return None;
+    };
+    Some((Kind::Object, 0, name.as_bytes()))
+}
+
+fn subject(event: &Event) -> Subject<'_> {
     match event {
         Event::State(values::Event::ObjectCreated { object, .. }) => {
             (Kind::State, object.cast_unsigned(), &[])
@@ -281,7 +302,7 @@ mod tests {
         let names = ["", "a", "aa", "aab", "ab", "abb", "b", "ba", "bb"];
         let (mut filters, mut events) = (Vec::new(), Vec::new());
         for (namespace, name) in ["a", "b"].into_iter().flat_map(|ns| names.map(|n| (ns, n))) {
-            for kind in Kind::ALL {
+            for kind in Kind::ALL.into_iter().chain([Kind::Object]) {
                 filters.extend([0, 1, 2].map(|id| filter(namespace, kind, id, name)));
             }
             events.extend([lock(name, None), lock(name, Some(2))]);
@@ -292,6 +313,8 @@ mod tests {
                 key,
                 version: 1,
             }));
+            let gone = Gone::Object { name: name.clone(), class_name: "cli".to_owned() };
+            events.push(Event::Removed(removal::Event { namespace: namespace.clone(), gone }));
             events.push(Event::State(values::Event::Deleted { namespace, object: 1, name }));
         }
         // Register only every `step`-th filter, so that the prefix search also meets prefixes that have no filter.

@@ -27,6 +27,8 @@ OWN = {
     holdfast.client: {
         **{f"{name}.wait_lost": "(seconds=None)" for name in LEASED},
         "NamedLock.acquire": "(blocking=True, timeout=-1)",
+        # In all flavours, a mirror is a mapping with a plain iterator.
+        "Mirror.__aiter__": "()",
         "NamedLock.locked": "()",
     },
     aio: {

@@ -75,6 +75,45 @@ def test_writes_between_two_pages_keep_their_order(client, object_id, monkeypatc
         assert values(follower, 4) == [{key: b"1"} for key in "mnaz"]
 
 
+def test_the_mark_waits_for_a_key_that_is_rewritten_between_two_pages(
+    client, object_id, monkeypatch
+):
+    for key in "mn":
+        client.state.set(object_id, key, b"1")
+    read = follow.Follower._page
+
+    async def one_key_a_page(follower, after, **_):
+        if after == "m":
+            await state.State(client.context).set(object_id, "n", b"2")
+            await state.State(client.context).get_object_id("unrelated", "B")
+        return await read(follower, after, limit=1)
+
+    monkeypatch.setattr(follow.Follower, "_page", one_key_a_page)
+    with client.state.follow(object_id) as follower:
+        batches = [next(follower), next(follower)]
+        client.state.set(object_id, "z", b"1")
+        assert [(it.values, it.caught_up) for it in (*batches, next(follower))] == [
+            ({"m": b"1"}, False),
+            ({"n": b"2"}, True),
+            ({"z": b"1"}, False),
+        ]
+
+
+@in_flavours()
+async def test_empty_batches_come_only_on_request(own, object_id, monkeypatch):
+    monkeypatch.setattr(follow, "_SILENCE", 0)
+    plain, told = own.state.follow(object_id), own.state.follow(object_id, progress=True)
+    batches = [await got(told.next(HANG)) for _ in range(2)]
+    assert [(it.values, it.caught_up) for it in batches] == [({}, True), ({}, False)]
+    assert await got(plain.next(0.01)) is None
+    await got(own.state.set(object_id, "a", b"1"))
+    await got(own.state.get_object_id("unrelated", "B"))
+    resumed = own.state.follow(object_id, batches[0].cursor)
+    for follower in (plain, resumed):
+        batch = await got(follower.next(HANG))
+        assert (batch.values, batch.caught_up) == ({"a": b"1"}, True)
+
+
 def test_a_foreign_cursor_is_refused(client, object_id):
     client.state.set(object_id, "key", b"1")
     cursor = next(client.state.follow(object_id)).cursor
@@ -211,6 +250,7 @@ async def test_a_gap_of_only_deletes_is_reported_once(own, object_id, lose_histo
     await got(own.state.set(object_id, "a", b""))
     batches = [first, empty, await got(follower.next(HANG))]
     assert [batch.after_gap for batch in batches] == [False, True, False]
+    assert [batch.caught_up for batch in batches] == [True, True, False]
     assert [batch.values for batch in batches] == [{"gone": b""}, {}, {"a": b""}]
 
 

@@ -31,6 +31,9 @@ def use(client):
     with client.watch() as watch, client.state.follow(object_id) as follower:
         values.update("key", lambda old: old + 1, 0)
         repr([next(watch), next(follower), client.cluster.members(), *client.state.export()])
+    with values.mirror() as mirror:
+        mirror.wait_for()
+        repr([mirror["key"], *next(mirror.changes()).items()])
     client.state.create_exclusive(object_id, "once", lambda _: b"1")
     with client.locks.lock("a", ttl={NEVER}):
         client.locks.list_locks()

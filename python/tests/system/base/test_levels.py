@@ -42,7 +42,7 @@ def is_pending(write):
 
 @pytest.mark.skipif(not RELEASE.is_file(), reason="scripts/dev/old-binaries --build makes 0.13.0")
 @pytest.mark.usefixtures("no_copies")
-def test_the_client_follows_the_level_of_its_cluster(sent, monkeypatch):
+def test_the_client_follows_the_level_of_its_cluster(sent):
     def has_level_8():
         return task.start(client.engine.runtime.has_level(8, Deadline(HANG))).result(HANG)
 
@@ -56,17 +56,14 @@ def test_the_client_follows_the_level_of_its_cluster(sent, monkeypatch):
         assert is_pending(lambda: client.state.commit([Step.put(A, "key", 2, expire="keep")]))
         assert is_pending(lambda: values.delete_prefix("k"))
         assert sent == [("State/SetState", 0), ("Strict/SetState", 0)]
-        with monkeypatch.context() as patch:
-            patch.setattr(level, "_FRESH_SECONDS", NEVER)
-            patch.setattr(client.engine.runtime, "read", None)  # It must not ask.
-            assert not has_level_8()
+        assert is_pending(values.mirror)
+        assert not has_level_8()
 
     with run_cluster(1, kind=Old) as cluster, cluster.client() as client:
         check_level_7()
         cluster.stop()
         cluster.program = None
         cluster.up()
-        monkeypatch.setattr(level, "_FRESH_SECONDS", 0.0)
         wait_until(has_level_8, "the level has risen")
         sent.clear()
         client.state.object(*A).set("key", 1, expire=NEVER)

@@ -32,6 +32,14 @@ PACKAGES = ["Django==5.2.20", "fastapi==0.170.12", "gunicorn==27.0.1", "uvicorn=
 OLD_TWISTED = "Twisted==22.4.0"
 """The release in Debian 12."""
 GUIDE = {one.file: one.code for one in blocks(ROOT / "docs/guides/python.md")}
+SHOP = """
+import os, time, holdfast
+flags = holdfast.Client().state.object("flags", "app").mirror()
+def app(_, start):
+    time.sleep(0.1)  # so that the other workers take requests too
+    start("200 OK", [])
+    return [f"{os.getpid()} {flags['new-checkout']}".encode()]
+"""
 
 
 @pytest.fixture
@@ -184,6 +192,33 @@ def test_real_servers_go_on_through_the_same(grouped_cluster, tmp_path, librarie
         hosts.check_steps()
     with grouped_cluster.client() as client:
         assert not any(one.lease_id for one in client.masters.list_masters())
+
+
+# guarantee: mirrors
+@pytest.mark.full
+def test_each_forked_worker_sees_a_changed_flag(cluster, client, tmp_path, libraries):
+    def answers(value):
+        pids = set()
+        while len(pids) < 4:
+            for request in [begin(get, port, "/") for _ in range(8)]:
+                pid, flag = request.result(HANG).split()
+                assert flag == value
+                pids.add(pid)
+
+    flags = client.state.object("flags", "app")
+    flags.set("new-checkout", 1)
+    (tmp_path / "shop.py").write_text(SHOP)
+    hosts = Hosts(
+        cluster, tmp_path, NEVER, PYTHONPATH=libraries, HOLDFAST_NAMESPACE=client.namespace
+    )
+    with reserved([0]) as [port], hosts:
+        hosts.start("a", *server("gunicorn", "shop:app", port), "--workers=4", "--preload")
+        hosts.until(lambda: hosts.log.count("Booting worker") == 4, "all workers run")
+        # No worker has read its copy since the fork.
+        flags.set("new-checkout", 2)
+        answers(b"2")
+        flags.set("new-checkout", 3)
+        answers(b"3")
 
 
 @pytest.mark.full

@@ -7,7 +7,7 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
-HERE = ["python", "stored-objects", "transactions"]
+HERE = ["python", "mirrors", "stored-objects", "transactions"]
 ELSEWHERE = ["separate-databases", "state-and-claims", "lifetimes-and-commits", "gc3pie", "http"]
 
 

@@ -22,8 +22,8 @@ For examples, see the guides to [the client](../guides/python.md), \
 [STM](../guides/transactions.md), \
 [GC3Pie](../guides/gc3pie.md) and [Buildbot](../buildbot/README.md)."""
 CLIENT = (
-    "Client State JsonObject Standby StandbyHandle Turn Locks NamedLock HeldLock LeaseHolder "
-    "HeldClaim ChangeSources Masters Removal Watch Follower Cluster"
+    "Client State JsonObject Mirror Standby StandbyHandle Turn Locks NamedLock HeldLock "
+    "LeaseHolder HeldClaim ChangeSources Masters Removal Watch Follower Cluster"
 )
 MODULES = {
     "": "unfenced",
@@ -34,6 +34,7 @@ MODULES = {
     "state": "Value Written Created StateItem JsonItem Object Page",
     "commit": "Step Committed FailedExpectation",
     "follow": "Batch",
+    "mirror": "Snapshot",
     "exclusive": "Creator",
     "transfer": "Row MasterRow ChangeSourceRow ObjectRow ValueRow ExpiringValueRow",
     "locks": "Lock LockHolder LockWaiter Requester Slots UNLIMITED",

@@ -2,23 +2,18 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::Bytes;
 use holdfast_machine::values::Event::{Deleted, ObjectCreated, Put};
 use holdfast_machine::{Event, State, values};
 use holdfast_proto::cursor::Cursors;
-use hyper::body::Frame;
+use holdfast_report::schema::follow::{Batch, Item};
 use tonic::Status;
 
 use super::backlog::Backlog;
-use super::events::{self, Events};
-use crate::api::access::link::Link;
-use crate::api::outlet::{Outlet, Unsent};
-use crate::api::status::reader_gone;
-use crate::api::status::{WatchEnded, cause_of};
+use super::events::{COMMENT_EVERY, Events, Result};
+use crate::api::status::{WatchEnded, reader_gone};
 use crate::api::watched_ids::WatchedIds;
-use crate::raft::history::Run;
+use crate::raft::history::Revision;
 use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::budget::Share;
 use crate::request::node::Node;
@@ -26,17 +21,6 @@ use crate::request::watch::{Step, Watch};
 use crate::runtime::lanes::LISTS;
 use crate::runtime::{self, Instant};
 use crate::web::v1::object::ObjectName;
-
-/// Time between comments. The manual promises 5 s, which leaves room for a busy node.
-const COMMENT_EVERY: Duration = Duration::from_secs(3);
-/// An HTTP/1 connection is closed this long after its last progress. That is longer than a reader may hold a comment up.
-const CONNECTION_MAX: Duration = Duration::from_secs(20);
-/// Events are sent once they have this many bytes. Those of small values then stay below what the budget counts, so a
-/// consumer advances even while the budget is used up.
-const PART_BYTES: usize = 12 << 10;
-
-/// Why a stream ends.
-type Result<T> = std::result::Result<T, Status>;
 
 /// Where a stream begins. `newest` is the revision at which the request has looked the object up.
 pub(super) enum Start {
@@ -50,56 +34,84 @@ pub(super) enum Start {
 
 pub(super) struct Follower {
     node: Arc<Node>,
-    outlet: Outlet,
-    link: Arc<Link>,
+    events: Events,
     cluster: String,
     namespace: Arc<str>,
-    comment_due: Instant,
+    /// `None` while the object does not exist.
+    cursors: Option<Cursors>,
+    /// When the next empty batch is due; `None` unless the consumer has asked for those.
+    progress_due: Option<Instant>,
+    is_after_gap: bool,
+    /// Whether a batch has said that the consumer has caught up.
+    has_caught_up: bool,
 }
 
 impl Follower {
     pub(super) fn new(
         node: Arc<Node>,
-        outlet: Outlet,
-        link: Arc<Link>,
+        events: Events,
         cluster: String,
-        namespace: Arc<str>,
+        namespace: &str,
     ) -> Follower {
-        Follower { node, outlet, link, cluster, namespace, comment_due: runtime::now() }
+        Follower {
+            node,
+            events,
+            cluster,
+            namespace: namespace.into(),
+            cursors: None,
+            progress_due: None,
+            is_after_gap: false,
+            has_caught_up: false,
+        }
+    }
+
+    /// Also sends empty batches: one if no other can say `caught_up`, and then one after each silence.
+    pub(super) fn report_progress(&mut self) {
+        self.progress_due = Some(runtime::now());
     }
 
     /// Runs until the stream ends, and tells the consumer why.
     pub(super) async fn run(mut self, start: Start) {
         let Err(end) = self.follow(start).await;
-        let last_words = events::comment(&format!("the stream ends: {}", cause_of(&end)));
-        self.outlet.end(Frame::data(last_words));
+        self.events.end(&end);
     }
 
     async fn follow(&mut self, start: Start) -> Result<!> {
         let (id, after, newest) = match start {
             Start::Absent { object, newest } => {
                 let (id, created) = self.creation(&object, newest).await?;
+                self.found(id);
                 (id, created - 1, created)
             }
             Start::Backlog { id, state, after, share } => {
                 let newest = state.header().revision;
+                self.found(id);
                 self.send_backlog(id, state, after, share).await?;
                 (id, newest, newest)
             }
-            Start::History { id, after, newest } => (id, after, newest),
+            Start::History { id, after, newest } => {
+                self.found(id);
+                (id, after, newest)
+            }
         };
         self.send_changes(id, after, newest).await
     }
 
+    fn found(&mut self, id: i64) {
+        self.cursors = Some(Cursors::new(&self.cluster, &self.namespace, id));
+    }
+
     /// Waits for an object to be created after a revision. Returns its id, and the revision that created it.
     async fn creation(&mut self, wanted: &ObjectName, after: u64) -> Result<(i64, u64)> {
-        let filters = vec![Filter::all(&self.namespace, Kind::State)];
+        let name = wanted.name.clone().into();
+        let filters = vec![Filter { name, ..Filter::all(&self.namespace, Kind::Object) }];
         let mut watch = Watch::new(&self.node.applied, filters, after);
         loop {
-            for revision in self.next(&mut watch).await?.revisions {
+            self.send_progress(0).await?;
+            for revision in self.next(&mut watch, after).await? {
                 for event in self.node.checked(revision.events())? {
-                    if let Event::State(ObjectCreated { object, name, class_name, .. }) = event
-                        && (name, class_name) == (&wanted.name, &wanted.class)
+                    if let Event::State(ObjectCreated { object, class_name, .. }) = event
+                        && *class_name == wanted.class
                         && watch.passes(event)
                     {
                         return Ok((*object, revision.number));
@@ -124,124 +136,133 @@ impl Follower {
             Ok::<_, Status>((backlog, share))
         });
         let (backlog, _share) = self.commenting(sort).await??;
-        let (mut events, newest) = (self.events(id), state.header().revision);
-        events.is_after_gap = (1..newest).contains(&after);
-        for (revision, keys) in backlog.revisions() {
-            let mut batch = Vec::with_capacity(keys.len());
+        let (mut revisions, newest) = (backlog.revisions().peekable(), state.header().revision);
+        self.is_after_gap = (1..newest).contains(&after);
+        while let Some((revision, keys)) = revisions.next() {
+            let mut items = Vec::with_capacity(keys.len());
             for key in keys {
                 let found = self.node.checked(values::get(&state, &self.namespace, id, key))?;
-                batch.push((key, found.map(|found| found.value)));
+                items.push((key, found.map(|found| found.value)));
             }
-            events.add(revision, &batch);
-            self.send_from(PART_BYTES, &mut events).await?;
+            self.add(revision, items, revisions.peek().is_none()).await?;
         }
-        if events.is_after_gap {
-            events.add(newest, &[]);
+        if self.is_after_gap {
+            self.add(newest, Vec::new(), true).await?;
         }
-        self.send_from(1, &mut events).await
+        Ok(())
     }
 
     /// Sends the changes after a revision. The object is known to exist at revision `newest`.
     async fn send_changes(&mut self, id: i64, after: u64, newest: u64) -> Result<!> {
         let values = Filter { id: id.cast_unsigned(), ..Filter::all(&self.namespace, Kind::State) };
-        let (mut filters, mut events) = (vec![values], self.events(id));
+        let mut filters = vec![values];
         let ids = WatchedIds::add_to(&mut filters);
         let mut watch = Watch::new(&self.node.applied, filters, after);
+        // The latest revision with changes before `newest`. Only what follows tells whether it is the last one.
+        let mut withheld: Option<Arc<Revision>> = None;
         loop {
-            for revision in self.next(&mut watch).await?.revisions {
-                let (mut batch, mut removed) = (Vec::new(), None);
+            if watch.cursor() >= newest {
+                self.release(withheld.take(), &watch, true).await?;
+                self.send_progress(watch.cursor()).await?;
+            }
+            for revision in self.next(&mut watch, newest).await? {
                 let all = self.node.checked(revision.events())?;
-                for event in all.iter().filter(|event| watch.passes(event)) {
-                    if let Event::State(Put { name, value, .. }) = event {
-                        batch.push((name.as_str(), Some(&value[..])));
-                    } else if let Event::State(Deleted { name, .. }) = event {
-                        batch.push((name.as_str(), None));
-                    }
-                    // An import can bring an id back, so an earlier removal ends nothing.
-                    removed =
-                        removed.or(ids.removed_by(event).filter(|_| revision.number > newest));
+                let items = items(all, &watch);
+                if !items.is_empty() || revision.number > newest {
+                    self.release(withheld.take(), &watch, revision.number > newest).await?;
                 }
-                if !batch.is_empty() {
-                    events.add(revision.number, &batch);
+                if revision.number < newest {
+                    withheld =
+                        if items.is_empty() { withheld } else { Some(Arc::clone(&revision)) };
+                } else if !items.is_empty() {
+                    self.add(revision.number, items, true).await?;
                 }
-                if let Some(id) = removed {
-                    self.send_from(1, &mut events).await?;
+                // An import can bring an id back, so an earlier removal ends nothing.
+                let mut passed =
+                    all.iter().filter(|it| revision.number > newest && watch.passes(it));
+                if let Some(id) = passed.find_map(|event| ids.removed_by(event)) {
+                    self.events.flush().await?;
                     return Err(self.node.refused(&id.unknown(), revision.number));
                 }
-                self.send_from(PART_BYTES, &mut events).await?;
-            }
-            self.send_from(1, &mut events).await?;
-        }
-    }
-
-    /// Waits for the next changes.
-    async fn next(&mut self, watch: &mut Watch) -> Result<Run> {
-        // Stepping through a long history of other objects never waits.
-        tokio::task::coop::consume_budget().await;
-        let ended = loop {
-            let check_in = self.node.stale_check_in();
-            match self.commenting(watch.next(check_in)).await? {
-                Step::Changes(run) => return Ok(run),
-                Step::Idle if self.node.is_stale() => break WatchEnded::OutOfTouch,
-                Step::Idle => {}
-                Step::Compacted { oldest } => break WatchEnded::Compacted { oldest },
-                Step::Stopping => break WatchEnded::Stopping,
-            }
-        };
-        Err(self.node.watch_ended(ended))
-    }
-
-    /// Waits for `work`, and sends the comments that are due meanwhile. Fails if the reader leaves.
-    async fn commenting<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
-        let mut work = pin!(work);
-        loop {
-            self.comment_if_due().await?;
-            tokio::select! {
-                biased;
-                done = runtime::until(self.comment_due, &mut work) => {
-                    if let Some(done) = done {
-                        return Ok(done);
-                    }
-                }
-                () = self.outlet.closed() => return Err(reader_gone()),
             }
         }
     }
 
-    /// Sends the unsent events if they have at least `bytes_min` bytes.
-    async fn send_from(&mut self, bytes_min: usize, events: &mut Events) -> Result<()> {
-        if events.bytes() < bytes_min {
-            return Ok(());
-        }
-        self.send(events.take()).await?;
-        self.comment_if_due().await
+    async fn release(
+        &mut self,
+        withheld: Option<Arc<Revision>>,
+        watch: &Watch,
+        is_current: bool,
+    ) -> Result<()> {
+        let Some(revision) = withheld else { return Ok(()) };
+        let items = items(self.node.checked(revision.events())?, watch);
+        self.add(revision.number, items, is_current).await
     }
 
-    async fn comment_if_due(&mut self) -> Result<()> {
-        if runtime::now() >= self.comment_due {
-            self.send(events::comment("alive")).await?;
-            self.comment_due = runtime::now() + COMMENT_EVERY;
-            self.keep_connection();
+    /// Sends an empty batch if one is due. The consumer must have all changes up to `revision`, and be current then.
+    async fn send_progress(&mut self, revision: u64) -> Result<()> {
+        if self.progress_due.is_some_and(|due| !self.has_caught_up || runtime::now() >= due) {
+            self.add(revision, Vec::new(), true).await?;
         }
         Ok(())
     }
 
-    async fn send(&self, text: Bytes) -> Result<()> {
-        let node = &self.node;
-        // A revision cannot be split. Even a huge one must fit beside a huge backlog.
-        let share = node.share(text.len().min(node.budget.bytes_max() / 5 * 3))?;
-        let sent = self.outlet.send(share.tie_to(text), || self.keep_connection()).await;
-        sent.map_err(|unsent| match unsent {
-            Unsent::Gone => reader_gone(),
-            Unsent::Stalled => node.cut_off("follow"),
-        })
+    /// Adds a batch. `is_current` says that the consumer then has all that the object had at the request.
+    async fn add(&mut self, revision: u64, items: Vec<Item<'_>>, is_current: bool) -> Result<()> {
+        let cursor = self.cursors.as_ref().map(|cursors| cursors.at(revision));
+        let after_gap = std::mem::take(&mut self.is_after_gap);
+        let caught_up = is_current && !std::mem::replace(&mut self.has_caught_up, true);
+        self.progress_due = self.progress_due.map(|_| runtime::now() + COMMENT_EVERY);
+        let cursor = cursor.as_deref();
+        self.events.add(Batch { revision, cursor, after_gap, caught_up, items }).await
     }
 
-    fn keep_connection(&self) {
-        self.link.stay_until(runtime::now() + CONNECTION_MAX);
+    /// Waits for the next changes. Returns none if the watch has just reached revision `newest`, or if it is time to
+    /// report progress or to check the node.
+    async fn next(&mut self, watch: &mut Watch, newest: u64) -> Result<Vec<Arc<Revision>>> {
+        // Stepping through a long history of other objects never waits.
+        tokio::task::coop::consume_budget().await;
+        let until = |due: Instant| due.saturating_duration_since(runtime::now());
+        let check_in = self.node.stale_check_in();
+        let idle = self.progress_due.map_or(check_in, |due| until(due).min(check_in));
+        let ended = match self.commenting(watch.next_or_reach(idle, newest)).await? {
+            Step::Changes(run) => return Ok(run.revisions),
+            Step::Idle if self.node.is_stale() => WatchEnded::OutOfTouch,
+            Step::Idle => return Ok(Vec::new()),
+            Step::Compacted { oldest } => WatchEnded::Compacted { oldest },
+            Step::Stopping => WatchEnded::Stopping,
+        };
+        Err(self.node.watch_ended(ended))
     }
 
-    fn events(&self, id: i64) -> Events {
-        Events::new(Cursors::new(&self.cluster, &self.namespace, id))
+    /// Sends what is buffered, and waits for `work` with the comments that are due. Fails if the reader leaves.
+    async fn commenting<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+        let mut work = pin!(work);
+        loop {
+            self.events.flush().await?;
+            tokio::select! {
+                biased;
+                done = runtime::until(self.events.comment_due, &mut work) => {
+                    if let Some(done) = done {
+                        return Ok(done);
+                    }
+                }
+                () = self.events.closed() => return Err(reader_gone()),
+            }
+        }
     }
+}
+
+/// The writes and deletes among a revision's events that a watch selects.
+fn items<'a>(events: &'a [Event], watch: &Watch) -> Vec<Item<'a>> {
+    let item = |event: &'a Event| {
+        if let Event::State(Put { name, value, .. }) = event {
+            Some((name.as_str(), Some(&value[..])))
+        } else if let Event::State(Deleted { name, .. }) = event {
+            Some((name.as_str(), None))
+        } else {
+            None
+        }
+    };
+    events.iter().filter(|event| watch.passes(event)).filter_map(item).collect()
 }

@@ -8,8 +8,9 @@
 //!
 //! # Invariants
 //!
-//! - Each event is one whole revision, and revisions rise. So a consumer can resume from any event, at any node.
+//! - Each event is one whole revision, and revisions never fall. So a consumer can resume from any event, at any node.
 //! - A stream skips changes only at its start, and then says so with `after_gap`. If it falls behind later, it ends.
+//! - One batch says `caught_up`: the last one up to the revision of that read, or else the first one.
 //!
 //! # What it leaves out
 //!
@@ -41,6 +42,7 @@ use crate::api::access::link::Link;
 use crate::api::access::rule;
 use crate::api::outlet::Outlet;
 use crate::runtime;
+use events::Events;
 use follower::{Follower, Start};
 
 const START_AGAIN: &str = "follow without after and Last-Event-ID to get all present values again";
@@ -49,20 +51,24 @@ const RESET: &str =
 const RESUME: &str = "store the member cursor, and follow after it; a mirror drops its copy, and follows without one";
 
 pub(super) async fn get(call: Call) -> Result<Response> {
-    let object = ObjectName::of(&call.query)?;
+    let (object, reports_progress) = (ObjectName::of(&call.query)?, call.query.flag("progress")?);
     let state = call.read(call.rule("ListState", rule::read).as_ref()).await?;
     let cluster = call.node().header_of(&state).cluster_id;
     let start = start(&call, &cluster, object, state)?;
     let place = call.begin_waiting(Waiter::Reader)?;
     let link = call.head.extensions.get::<Arc<Link>>().cloned();
     let (node, link) = (Arc::clone(&call.api.node), link.expect("every connection has a link"));
-    let (outlet, events) = Outlet::open(&node.budget);
-    let follower = Follower::new(node, outlet, link, cluster, call.namespace.as_str().into());
+    let (outlet, body) = Outlet::open(&node.budget);
+    let events = Events::new(Arc::clone(&node), outlet, link);
+    let mut follower = Follower::new(node, events, cluster, &call.namespace);
+    if reports_progress {
+        follower.report_progress();
+    }
     runtime::spawn(async move {
         let _place = place;
         follower.run(start).await;
     });
-    Ok(stream(events))
+    Ok(stream(body))
 }
 
 /// Whether a request comes from a client that gives up for good after any status but 200 (HTML Standard, 9.2.3).
