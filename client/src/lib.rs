@@ -48,11 +48,11 @@ mod lease;
 pub mod persistence;
 pub mod stm;
 
-/// The protobuf types that [`Cluster::health`] returns.
+/// The protobuf types that [`Cluster::health`] and [`Cluster::load`] return.
 pub mod health {
     pub use holdfast_proto::v1::{
-        AlarmKind, BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState,
-        NodeReport, NotReadyKind, Verdict,
+        AlarmKind, BrokenLink, CallerLoad, ClusterHealth, Follower, Link, MemberHealth,
+        MemberState, NodeReport, NotReadyKind, Verdict,
     };
 }
 

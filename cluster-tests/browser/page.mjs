@@ -137,7 +137,7 @@ const tests = {
       run("changesource spread --drain m2");
       const page = await open(`http://${node}/`);
       await says(page, "#alarms", /no master owns 1 change source: old.*1 machine drained: m2/);
-      await says(page, "#machines", /m1 alive 1 1 change source m10 alive 2 2 change sources m2 drained 0 nothing/);
+      await says(page, "#machines", /m1 alive 1 1 change source m2 drained 0 nothing m10 alive 2 2 change sources/);
       await inspect(page, "machines");
       await page.locator("#machines a").first().click();
       await until("the sources of m1", async () => (await sources(page)).join() === "app");
@@ -192,6 +192,36 @@ const tests = {
     });
   },
 
+  async "events: a crash loop, time without an owner, and the remedy of another namespace"() {
+    await withNode("loop", async (run, node) => {
+      const ci = (line) => run(`${line} --namespace ci`);
+      for (const master of "abababab") {
+        ci(`changesource claim git --as ${master} --ttl 1h`);
+        ci(`master expire ${master}`);
+      }
+      const page = await open(`http://${node}/?namespace=ci`);
+      await says(page, "#events", /No owner: b left git without a successor/);
+      assert.match(await text(page, "#events"), /git went from a to b 4 times.*git went from b to a 3 times/);
+      assert.doesNotMatch(await text(page, "#sources"), /Last change/);
+      assert.match(await text(page, "#alarms"), /holdfast changesource remove --namespace ci NAME/);
+      await inspect(page, "no-owner");
+    });
+  },
+
+  async "Buildbot's columns, and the names beyond the fifth"() {
+    const now = Date.now() / 1000;
+    site.claim("bb", "git", "a");
+    const status = { layout: "shared", schedulers: [..."1234567"], change_sources: ["git"], takeover: { from: "b", at: now - 180, what: "claims" } };
+    site.store("bb", [["Master", "a", "status", status], ["Poll", "git", "poll", { master: "a", finished_at: now - 180 }]]);
+    const page = await open(`${url}?namespace=bb`);
+    await says(page, "#masters", /Schedulers Database Last take-over.* 1, 2, 3, 4, 5 and 2 more shared claims of b, 3 min ago/i);
+    await says(page, "#sources", /Last poll.* git a .*3 min ago/i);
+    await page.getByText("and 2 more").click();
+    await refreshed(page);
+    await says(page, "#masters", /and 2 more 6, 7/);
+    await inspect(page, "buildbot");
+  },
+
   async "ui turns from a node that is cut off to one with a quorum"() {
     const ui = site.background(["ui", "--no-open", "-o", "jsonl", "--endpoints", site.node("n1").endpoint]);
     const [line] = await once(createInterface(ui.stdout), "line", { signal: AbortSignal.timeout(30_000) });
@@ -200,10 +230,15 @@ const tests = {
     try {
       await shows(direct, "No quorum");
       await says(page, "#verdict", /Degraded.*n1 unreachable.*Writes work/);
+      await says(direct, "#events", /n2 stopped answering n1/);
+      await says(page, "#events", /n1 became unreachable/);
     } finally {
       holdfast(["local", "heal"]);
     }
     await shows(direct, "Healthy");
+    await says(direct, "#events", /n1 is back/);
+    await refreshed(direct);
+    assert.doesNotMatch(await text(direct, "#events"), /n[23] is back/);
   },
 
   async "names appear as typed"() {

@@ -92,7 +92,7 @@ export async function lock(namespace, name, label, ...flags) {
 }
 
 // Stores records as the Buildbot plug-in does. Each is [class, name, key, value].
-function store(namespace, records) {
+export function store(namespace, records) {
   const line = ([kind, name, key, json]) => JSON.stringify({ object: `holdfast.buildbot.${kind}/${name}`, key, json });
   holdfast(["state", "import", "--namespace", namespace, "--timeout", "5m", "-"], records.map(line).join("\n"));
 }

@@ -102,6 +102,8 @@ pub struct Config {
     pub disk_floor_bytes: u64,
     /// The log format for the program that runs the node. The node itself only emits `tracing` events.
     pub log_format: LogFormat,
+    /// Log each write of data that a client sends to this node, with its caller and its keys.
+    pub log_writes: bool,
     /// Skip the syncs that make writes durable. For tests only: a power cut loses acknowledged writes.
     pub unsafe_no_sync: bool,
 }
@@ -146,6 +148,7 @@ impl Config {
             memory_limit_bytes: None,
             disk_floor_bytes: 256 << 20,
             log_format: LogFormat::Text,
+            log_writes: false,
             unsafe_no_sync: false,
         }
     }

@@ -13,9 +13,11 @@
 
 pub mod alarm;
 pub mod diagnosis;
+pub mod load;
 pub mod machines;
 pub mod namespaces;
 pub mod plugin;
+pub mod remedy;
 pub mod schema;
 pub mod space;
 pub mod words;

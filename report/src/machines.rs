@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::words::in_natural_order;
+
 /// The class of [`DRAINS_OBJECT`].
 pub const DRAINS_CLASS: &str = "holdfast";
 /// The state object whose keys are the drained machines of its namespace.
@@ -27,7 +29,7 @@ pub fn machine(master: &str) -> Option<&str> {
     Some(master.rsplit_once('@')?.1).filter(|machine| !machine.is_empty())
 }
 
-/// The machines that have a master or a drain, sorted by name.
+/// The machines that have a master or a drain, sorted by name, with m2 before m10.
 ///
 /// `masters` has the name of each master, and whether it has a lease. `claims` has the owner and the group of each
 /// owned change source.
@@ -50,7 +52,10 @@ pub fn count<'a>(
     for name in drained {
         machines.entry(name).or_default().is_drained = true;
     }
-    machines.into_iter().map(|(name, it)| Machine { name: name.to_owned(), ..it }).collect()
+    let named = machines.into_iter().map(|(name, it)| Machine { name: name.to_owned(), ..it });
+    let mut machines = Vec::from_iter(named);
+    machines.sort_by_cached_key(|it| in_natural_order(&it.name));
+    machines
 }
 
 impl Machine {
@@ -58,6 +63,8 @@ impl Machine {
     pub const fn state(&self) -> &'static str {
         match (self.is_drained, self.masters_alive) {
             (true, _) => "drained",
+            // Only a claim without a lease outlasts its master's, and nothing tells whether that master runs.
+            (false, 0) if self.sources > 0 => "no lease",
             (false, 0) => "down",
             (false, _) => "alive",
         }

@@ -142,6 +142,13 @@ pub fn link_error(from: u64, to: u64, error: &str) -> String {
     format!("{} to {}: {error}", node_name(from), node_name(to))
 }
 
+/// A key that sorts the numbers within names by their value, so that m2 comes before m10.
+pub fn in_natural_order(name: &str) -> Vec<(usize, Vec<u8>)> {
+    let runs = name.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let digits = |run: &[u8]| if run[0].is_ascii_digit() { run.len() } else { usize::MAX };
+    runs.map(|run| (digits(run), run.to_vec())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     //! Tests the formatting of numbers.

@@ -5,12 +5,12 @@ use std::pin::Pin;
 use clap::ArgMatches;
 use tokio::runtime::Builder;
 
-use super::{Command, GuardCommand, empty_namespace, help};
+use super::{Command, GuardCommand, help, namespace_flag};
 use crate::cluster::local::Places;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
     changesource, clients, config, doctor, form, guarded, init, join, lock, master, members,
-    namespace, object, state, status, stm, trust, ui, watch,
+    namespace, object, state, status, stm, top, trust, ui, watch,
 };
 use crate::output::{Exit, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, masters, network, ps, up};
@@ -19,7 +19,7 @@ use crate::serve;
 use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
-    empty_namespace::check(command, matches)?;
+    namespace_flag::check(command, matches)?;
     let done = |()| Exit::Done;
     match command {
         // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.
@@ -43,6 +43,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Demo(args) => wait(demo::run(args, output)),
         Command::Init(args) => wait(init::run(args, output)),
         Command::Status(args) => wait(status::run(args, output)),
+        Command::Top(args) => wait(top::run(args, output)),
         Command::Ui(args) => wait(ui::run(args, output)),
         Command::Doctor(args) => wait(doctor::run(args, output)),
         Command::Members(args) => wait(members::run(args, output)),

@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Commands to set up a cluster", &["trust", "serve", "init", "clients", "config"]),
     (
         "Commands to operate a cluster",
-        &["status", "ui", "doctor", "members", "backup", "restore", "recover", "bench"],
+        &["status", "top", "ui", "doctor", "members", "backup", "restore", "recover", "bench"],
     ),
     (
         "Commands for masters, locks and data",

@@ -5,10 +5,10 @@
 
 pub(crate) mod dispatch;
 mod early;
-mod empty_namespace;
 mod groups;
 mod help;
 mod man_page;
+mod namespace_flag;
 pub(crate) mod usage;
 
 use clap::{Parser, Subcommand};
@@ -19,7 +19,7 @@ use crate::cluster::local::LocalNameArgs;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
     changesource, clients, config, doctor, form, guarded, init, join, lock, master, members,
-    namespace, object, state, status, stm, trust, ui, watch,
+    namespace, object, state, status, stm, top, trust, ui, watch,
 };
 use crate::output::Format;
 use crate::output::codes::EXIT_TABLE;
@@ -73,6 +73,8 @@ pub(crate) enum Command {
     Config(config::ConfigArgs),
     /// Show whether the cluster is healthy
     Status(status::StatusArgs),
+    /// Show the callers that load the cluster most
+    Top(top::TopArgs),
     /// Open the status page in a browser; works with secured clusters too
     Ui(ui::UiArgs),
     /// Check links, disks, versions, settings and the backup, and suggest fixes

@@ -22,6 +22,7 @@ pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;
 mod stray;
+pub(crate) mod top;
 pub(crate) mod trust;
 pub(crate) mod ui;
 pub(crate) mod watch;

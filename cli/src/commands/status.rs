@@ -32,7 +32,7 @@ use crate::words::{clock_time, human};
 /// How often `--watch` refreshes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// Moves to the upper left corner and clears the screen (ECMA-48: CUP, ED).
-const CLEAR: &str = "\x1b[H\x1b[2J";
+pub(super) const CLEAR: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {

@@ -88,6 +88,12 @@ impl Failure {
         self
     }
 
+    /// Rewrites each line of the help.
+    pub(super) fn with_help(mut self, rewrite: impl Fn(&str) -> String) -> Self {
+        self.help.iter_mut().chain(&mut self.more.help).for_each(|line| *line = rewrite(line));
+        self
+    }
+
     /// Adds a key and its value to the error's JSON form.
     pub(crate) fn field(mut self, name: &'static str, value: impl fmt::Display) -> Self {
         self.fields.push((name, value.to_string()));

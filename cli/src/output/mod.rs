@@ -16,6 +16,7 @@ pub(crate) mod interfaces;
 mod line_buffer;
 pub(crate) mod long_list;
 mod progress;
+pub(crate) mod remedy;
 pub(crate) mod runbook;
 pub(crate) mod shell;
 pub(crate) mod sink;
@@ -145,7 +146,7 @@ impl Output {
 
     /// Prints a remark on stderr, unless the format is JSON.
     pub(crate) fn note(self, line: &str) {
-        self.note_styled(&one_line(line));
+        self.note_styled(&one_line(&remedy::here(line)));
     }
 
     /// Like [`Output::note`], for trusted text with colours. Nothing is escaped.
@@ -158,7 +159,8 @@ impl Output {
     /// Prints an error on stderr, as text or JSON according to `--output`.
     pub(crate) fn failure(self, failure: &Failure) {
         // Redact secrets: errors quote command-line arguments, and the user may have pasted a secret into one.
-        let hide = holdfast_text::redact::redacted;
+        let (hide, failure) =
+            (holdfast_text::redact::redacted, failure.clone().with_help(remedy::here));
         if self.format == Format::Text {
             return self.note_styled(&hide(&failure.to_text()));
         }

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser as _};
+use clap::builder::{
+    BoolishValueParser, FalseyValueParser, PossibleValuesParser, TypedValueParser as _,
+};
 use clap::{ArgAction, Args};
 use holdfast_node::config::LogFormat;
 
@@ -96,6 +98,10 @@ pub(crate) struct ServeArgs {
     /// Format of the log on stderr [default: text]
     #[arg(long, env = "HOLDFAST_LOG_FORMAT", value_name = "FORMAT", value_parser = log_format())]
     pub(crate) log_format: Option<LogFormat>,
+    /// Log each write of data with its caller, keys and revision, but never its value [default: false]
+    #[arg(long, env = "HOLDFAST_LOG_WRITES", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub(crate) log_writes: Option<bool>,
     /// For tests only: never sync; a power cut loses acknowledged writes
     #[arg(long, env = "HOLDFAST_UNSAFE_NO_SYNC", hide = true)]
     #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]

@@ -45,6 +45,7 @@ pub(crate) struct ConfigFile {
     #[serde(default, deserialize_with = "size")]
     pub(crate) disk_floor_bytes: Option<u64>,
     pub(crate) log_format: Option<LogFormat>,
+    pub(crate) log_writes: Option<bool>,
 }
 
 impl ConfigFile {
@@ -127,7 +128,7 @@ mod tests {
              peer_source_addr = \"127.0.0.9\"\nnode_id = 3\njoin = [\"b:1\"]\nseed = \"/s\"\n\
              heartbeat_ms = 50\nelection_min_ms = 150\nelection_max_ms = 300\n\
              snapshot_every_entries = 1000\nlog_keep_entries = 10\nquota_bytes = 9000000\n\
-             allow_user = [\"u\"]\ndisk_floor_bytes = 0\nlog_format = \"json\"\n",
+             allow_user = [\"u\"]\ndisk_floor_bytes = 0\nlog_format = \"json\"\nlog_writes = true\n",
         )
         .unwrap();
         assert_eq!(file.node_id, Some(3));

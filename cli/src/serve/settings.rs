@@ -73,6 +73,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .bound("67108864 or more, or 0 for none"),
     Setting::new("log_format", |config| Some(quoted(config.log_format.name())))
         .bound("text or json"),
+    Setting::new("log_writes", |config| Some(config.log_writes.to_string())).bound("true or false"),
 ];
 
 /// The keys of a configuration file.

@@ -62,6 +62,7 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     }
     set(&mut config.disk_floor_bytes, args.disk_floor_bytes, file.disk_floor_bytes);
     config.log_format = args.log_format.or(file.log_format).unwrap_or(config.log_format);
+    config.log_writes = args.log_writes.or(file.log_writes).unwrap_or(config.log_writes);
     config.unsafe_no_sync = args.unsafe_no_sync;
     config.validate()?;
     addresses::check(&config)?;

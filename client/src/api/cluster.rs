@@ -159,6 +159,14 @@ impl Cluster {
         Ok(response.health.unwrap_or_default())
     }
 
+    /// Asks the node at this address what each caller has asked of it. Asks once, like [`Cluster::status`].
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] with the reason why the node did not answer. A node of 0.13.0 refuses it.
+    pub async fn load(&self, endpoint: &str) -> Result<Vec<proto::CallerLoad>, Error> {
+        Ok(self.client.ask(endpoint, proto::GetLoadRequest {}).await?.callers)
+    }
+
     /// Lists the members. Linearizable, so it needs a quorum.
     ///
     /// # Errors
@@ -336,6 +344,8 @@ numbered! {
     Member { node_id: Node }
     GetHealthRequest {}
     GetHealthResponse {}
+    GetLoadRequest {}
+    GetLoadResponse {}
     ListMembersRequest {}
     ListMembersResponse { ; members }
     ListNamespacesRequest {}

@@ -150,7 +150,7 @@ impl Command {
 
 impl<'a> Data<'a> {
     /// The namespace of the write.
-    pub(crate) fn namespace(self) -> &'a str {
+    pub fn namespace(self) -> &'a str {
         match self {
             Data::State(command) => command.namespace(),
             Data::Stm(command) => &command.namespace,

@@ -22,7 +22,7 @@ use crate::base::fault::Fault;
 use crate::base::map::Rows;
 use crate::base::rows::{Change, Made, State};
 use crate::base::table::View;
-use crate::base::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
+use crate::base::usage::{Amount, Body, Content, Purpose, Reserved, Usage, Usages};
 use crate::connectors::objects::stored;
 use crate::connectors::ownership::leases;
 use crate::connectors::{commits, keyed, values};
@@ -109,6 +109,7 @@ impl State {
         let (mut meter, mut usage) = (Meter::new(&self.rows), Usages::default());
         self.rows().for_each(|(key, value)| meter.count(key, value));
         meter.sums.into_iter().for_each(|(namespace, sum)| usage.add(namespace, &sum));
+        meter.bodies.into_iter().for_each(|(namespace, body)| usage.add_body(namespace, body));
         usage
     }
 
@@ -136,7 +137,12 @@ impl State {
                 value.iter().for_each(|value| new.count(key, value));
             }
         }
-        let (added, removed) = (new.sums, old.sums);
+        let (added, removed, bodies) = (new.sums, old.sums, (new.bodies, old.bodies));
+        bodies.0.into_iter().for_each(|(namespace, body)| self.usage.add_body(namespace, body));
+        bodies
+            .1
+            .into_iter()
+            .for_each(|(namespace, body)| self.usage.subtract_body(namespace, body));
         added.into_iter().for_each(|(namespace, sum)| self.usage.add(namespace, &sum));
         removed.into_iter().for_each(|(namespace, sum)| self.usage.subtract(namespace, &sum));
     }
@@ -190,13 +196,15 @@ struct Meter<'a> {
     /// Earlier rows of objects and leases, which take the place of those in `rows`.
     owners: Rows,
     sums: BTreeMap<String, Usage>,
+    /// The bodies of the stored objects, with their namespaces. The sums leave them out.
+    bodies: Vec<(String, Body)>,
     /// The id of the last object, and whether it coordinates. Its values usually follow each other.
     last: Option<(String, i64, bool)>,
 }
 
 impl<'a> Meter<'a> {
     fn new(rows: &'a Rows) -> Meter<'a> {
-        Meter { rows, owners: Rows::new(), sums: BTreeMap::new(), last: None }
+        Meter { rows, owners: Rows::new(), sums: BTreeMap::new(), bodies: Vec::new(), last: None }
     }
 
     /// Looks up the object or the lease that a row belongs to.
@@ -209,8 +217,9 @@ impl<'a> Meter<'a> {
     fn count(&mut self, key: &[u8], value: &[u8]) {
         let Some((mut content, start, count)) = kind_of(key) else { return };
         let mut amount = Amount { count, bytes: (key.len() + value.len()) as u64 };
-        if let Some(Ok(stored)) = stored::amount(key, value) {
-            amount = Amount { count: stored.count, bytes: amount.bytes + stored.bytes };
+        if let Some(Ok((body, is_settled))) = stored::body(key, value) {
+            amount.count = is_settled.into();
+            self.bodies.extend(leading::<String>(key).map(|namespace| (namespace, body)));
         }
         let owner = match start {
             Start::Namespace => leading::<String>(key).map(|namespace| (namespace, false)),

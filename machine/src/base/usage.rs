@@ -2,6 +2,8 @@
 //!
 //! Invariant: the numbers follow from the rows. They are not stored, not part of the digest, and apply never reads them.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
 
 /// A kind of data in a namespace.
@@ -13,7 +15,7 @@ pub enum Content {
     Values,
     /// Variables.
     Variables,
-    /// Stored objects. A body that several objects share counts for each of them.
+    /// Stored objects. Equal bodies count once in a namespace.
     StoredObjects,
     /// Masters and their leases.
     Masters,
@@ -108,6 +110,23 @@ pub(crate) struct Usages {
     pub(crate) namespaces: OrdMap<String, Usage>,
     /// [`Reserved::all`] by purpose.
     reserved: [u64; 2],
+    /// How many rows of a namespace have each body.
+    bodies: Arc<OrdMap<String, OrdMap<Body, u32>>>,
+}
+
+/// The body of a stored object. The start of a hash tells bodies apart well enough for a figure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Body {
+    pub(crate) hash: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Body {
+    fn usage(self) -> Usage {
+        let mut usage = Usage::default();
+        usage.add(Content::StoredObjects, Amount { count: 0, bytes: self.bytes }, false);
+        usage
+    }
 }
 
 impl Usages {
@@ -117,6 +136,28 @@ impl Usages {
 
     pub(crate) fn subtract(&mut self, namespace: String, usage: &Usage) {
         self.change(namespace, usage, u64::saturating_sub);
+    }
+
+    /// Counts a row that has this body, and the body's size if no other row of the namespace has it.
+    pub(crate) fn add_body(&mut self, namespace: String, body: Body) {
+        let rows = Arc::make_mut(&mut self.bodies).entry(namespace.clone()).or_default().entry(body).or_default();
+        *rows += 1;
+        if *rows == 1 {
+            self.add(namespace, &body.usage());
+        }
+    }
+
+    pub(crate) fn subtract_body(&mut self, namespace: String, body: Body) {
+        let all = Arc::make_mut(&mut self.bodies);
+        let Some(bodies) = all.get_mut(&namespace) else { return };
+        if let Some(rows) = bodies.get_mut(&body).filter(|rows| **rows > 1) {
+            *rows -= 1;
+        } else if bodies.remove(&body).is_some() {
+            if bodies.is_empty() {
+                all.remove(&namespace);
+            }
+            self.subtract(namespace, &body.usage());
+        }
     }
 
     pub(crate) fn reserved(&self, purpose: Purpose, namespace: &str) -> Reserved {

@@ -217,7 +217,7 @@ pub fn objects_underway(state: &State, namespace: &str) -> Result<Vec<values::Ob
     for key in removing::all(state.view()) {
         let (its_namespace, id) = key?;
         if its_namespace == namespace {
-            objects.extend(values::stored_object(state.view(), namespace, id)?);
+            objects.extend(values::object(state, namespace, id)?);
         }
     }
     Ok(objects)

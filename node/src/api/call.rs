@@ -11,10 +11,12 @@ use holdfast_proto::v1::Reason;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::access::caller::Caller;
+use super::access::caller::{self, Caller};
 use super::access::link::Link;
+use super::access::rule::{Needs, Rule};
 use super::connector::{ConnectorCommand, ConnectorReply};
-use super::{fencing, header};
+use super::{fencing, header, journal};
+use crate::monitoring::load::{Access, Tally};
 use crate::request::node::Node;
 use crate::runtime::Instant;
 
@@ -35,7 +37,7 @@ pub(crate) struct Call {
     pub(crate) timeout: Duration,
     /// The authenticated caller; `None` if the node did not require authentication when the call arrived.
     pub(crate) caller: Option<Arc<Caller>>,
-    /// The connection, if the call arrived as an HTTP/2 request.
+    /// The connection; `None` if the node itself makes the call.
     pub(crate) link: Option<Arc<Link>>,
     /// Whether the call arrived as a message in a `Pipeline` stream, rather than as a separate gRPC request.
     pub(crate) is_piped: bool,
@@ -64,6 +66,25 @@ impl Call {
 
     pub(crate) fn with_timeout(self, timeout_ms: u64) -> Call {
         Call { timeout: Duration::from_millis(timeout_ms), ..self }
+    }
+
+    /// The caller's name in counts and logs.
+    pub(crate) fn who(&self) -> &str {
+        caller::name_of(self.caller.as_deref(), self.link.as_deref())
+    }
+
+    /// Counts a request of this size for its caller, and returns the tally for its answer.
+    pub(crate) fn count(&self, rule: &Rule, bytes: usize) -> Arc<Tally> {
+        let access = match rule.needs {
+            Needs::AnyCredential | Needs::Reader => Access::Read,
+            Needs::Writer | Needs::Admin | Needs::Node => Access::Write,
+        };
+        self.node.load.count(
+            self.who(),
+            rule.namespace.as_deref().unwrap_or_default(),
+            access,
+            bytes,
+        )
     }
 
     /// Computes, from the call's timeout, the deadline for a read or write that starts now.
@@ -148,7 +169,21 @@ impl Call {
     ) -> Result<(Reply, u64)> {
         let (request, deadline) = (Request { origin, command }, self.deadline());
         self.check_level(request.level()).await?;
-        submit(&self.node, request, deadline).await
+        self.submit(request, deadline).await
+    }
+
+    /// Submits a write without checking that the cluster's feature level allows it. Every client's write passes here.
+    pub(crate) async fn submit(&self, request: Request, deadline: Instant) -> Result<(Reply, u64)> {
+        let node = &self.node;
+        // A request beyond the whole budget is invalid, and gets the refusal that says why.
+        let _share = node.share(request.encoded_len_hint().min(node.budget.bytes_max()))?;
+        let record = journal::begin(node, self.caller.as_deref(), self.link.as_deref(), &request);
+        let written = node.write(request, deadline).await;
+        if let Some(record) = record {
+            record.end(&written);
+        }
+        let Response { revision, outcome } = written.map_err(|failed| node.write_failed(failed))?;
+        Ok((outcome.map_err(|refusal| node.refused(&refusal, revision))?, revision))
     }
 
     /// Refuses the call if the cluster's feature level is below `level`, because some node might not support the call.
@@ -204,19 +239,6 @@ impl Call {
         };
         Err(self.node.bad_request(message))
     }
-}
-
-/// Submits a write without checking that the cluster's feature level allows it. Returns the reply and the revision.
-pub(crate) async fn submit(
-    node: &Node,
-    request: Request,
-    deadline: Instant,
-) -> Result<(Reply, u64)> {
-    // A request beyond the whole budget is invalid, and gets the refusal that says why.
-    let _share = node.share(request.encoded_len_hint().min(node.budget.bytes_max()))?;
-    let written = node.write(request, deadline).await;
-    let Response { revision, outcome } = written.map_err(|failed| node.write_failed(failed))?;
-    Ok((outcome.map_err(|refusal| node.refused(&refusal, revision))?, revision))
 }
 
 pub(crate) fn check_piped_response(bytes: usize) -> Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! A call passes `access`, and reads and writes through `call`. `status` maps each failure to a status with a reason,
 //! which gRPC sends and HTTP turns into JSON. `outlet` sends streams and large answers at the reader's pace.
+//! `journal` logs who has written what.
 
 pub(crate) mod access;
 pub(crate) mod call;
@@ -9,6 +10,7 @@ pub(crate) mod cluster;
 pub(crate) mod connector;
 pub(crate) mod fencing;
 pub(crate) mod header;
+mod journal;
 pub(crate) mod outlet;
 pub(crate) mod status;
 pub(crate) mod watched_ids;

@@ -20,6 +20,7 @@ use hyper::body::Frame;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
+use crate::monitoring::load::Tally;
 use crate::request::budget::{Budget, FREE_BYTES};
 use crate::runtime;
 
@@ -161,6 +162,14 @@ impl AsRef<[u8]> for Piece {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
+}
+
+/// Counts the bytes of a stream for its caller.
+pub(crate) fn tallied(body: Body, tally: Arc<Tally>) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        tally.sent(frame.data_ref().map_or(0, Bytes::len));
+        frame
+    }))
 }
 
 /// Counts each part of a response towards the budget until the connection has sent it.

@@ -11,14 +11,15 @@ use crate::api::access::rule::{
 };
 use crate::api::call::Call;
 
-/// Runs `serve` if the access rule for the request allows the call.
-pub(super) async fn guarded<Q: Ruled, A>(
+/// Runs `serve` if the request's access rule allows the call.
+pub(super) async fn guarded<Q, A>(
     name: &'static str,
+    rule: Rule,
     call: Call,
     request: Q,
     serve: impl AsyncFnOnce(Call, Q) -> Result<A, Status>,
 ) -> Result<A, Status> {
-    let check = Check::of_call(&call, name, || request.rule());
+    let check = Check::of_call(&call, name, || rule);
     if let Some(check) = &check {
         check.run().await?;
         check.audit();
@@ -110,16 +111,10 @@ rules! { r:
     AcquireRequest => acquire(&r.namespace, r.lease_id, &r.name).in_session(r.context);
     ReleaseLockRequest => release_lock(&r.namespace, &r.name, r.token).in_session(r.context);
 
-    RemoveObjectRequest => Rule {
-        audit: r.force.then(|| format!(" by force for object {}", r.object_id)),
-        ..session_write(&r.namespace, r.context)
-    };
-    RemoveChangeSourceRequest => session_write(&r.namespace, r.context)
-        .audit(format!(" for change source {}", r.changesource_id));
-    RemoveMasterRequest
-        => session_write(&r.namespace, r.context).audit(format!(" for master {}", r.master_id));
-    RemoveNamespaceRequest
-        => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
+    // `api::journal` audits removals and imports, on a plain cluster too.
+    RemoveObjectRequest, RemoveChangeSourceRequest, RemoveMasterRequest
+        => session_write(&r.namespace, r.context);
+    RemoveNamespaceRequest => only(Admin).within(&r.namespace).in_session(r.context);
 
     AttachLeaseRequest => use_lease(&r.namespace, r.lease_id);
     UploadRequest => write(&r.namespace).own(Upload, r.upload_id);
@@ -128,14 +123,14 @@ rules! { r:
     KeepSessionRequest => only(Reader).in_session(r.context);
     CloseSessionRequest => Rule { session: r.session_id, ..only(Reader) };
 
-    StatusRequest, GetHealthRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
+    StatusRequest, GetHealthRequest, GetLoadRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
         => only(AnyCredential);
     // The service leaves out the namespaces that the caller may not read.
     ListNamespacesRequest => only(AnyCredential);
     JoinRequest => only(Node);
 
     // Admins only, because an import changes the id counters that all namespaces share.
-    ImportRequest => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
+    ImportRequest => only(Admin).within(&r.namespace).in_session(r.context);
     ListTrustRequest, GetSeedRequest => only(Admin);
     InitRequest => Rule { is_local: true, ..only(Admin) };
     ChangeSeedRequest => only(Admin).audit(format!(

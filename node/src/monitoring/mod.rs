@@ -7,6 +7,7 @@ pub(crate) mod alarm;
 pub(crate) mod buildbot;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod events;
+pub(crate) mod load;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod machines;
 pub(crate) mod namespaces;

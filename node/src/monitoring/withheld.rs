@@ -48,7 +48,7 @@ impl Withheld {
             format!(
                 "Old holders may still run, so it withholds {what} for up to {time} from its start."
             ),
-            format!("If they have ended, run {} in their namespaces.", ways.join(" and ")),
+            format!("If they have ended, run {}, each with its --namespace.", ways.join(" and ")),
             unknown.to_owned(),
         ]
     }

@@ -31,6 +31,7 @@ pub struct Users {
     /// Whether every caller is admitted, without asking the kernel.
     admits_all: bool,
     own: u32,
+    own_name: String,
     /// The id of each name, or `None` if it never had one. A failed lookup keeps the last id.
     named: Mutex<BTreeMap<String, Option<u32>>>,
     /// A single permit, held during a lookup, which may hang.
@@ -61,9 +62,12 @@ impl Users {
     /// Blocks on the user database.
     pub fn new(names: &[String]) -> Users {
         let named = names.iter().filter(|name| *name != ALL).map(|it| (it.clone(), id_of(it)));
+        let own = rustix::process::geteuid().as_raw();
         Users {
             admits_all: names.iter().any(|name| name == ALL),
-            own: rustix::process::geteuid().as_raw(),
+            own,
+            own_name: uzers::get_user_by_uid(own)
+                .map_or_else(|| own.to_string(), |user| user.name().to_string_lossy().into_owned()),
             named: Mutex::new(named.collect()),
             looking: Arc::new(Semaphore::new(1)),
             looked: Mutex::new(None),
@@ -84,17 +88,36 @@ impl Users {
     /// # Errors
     /// If the connection was reset, or the kernel does not answer.
     pub fn foreign(&self, accepted: &TcpStream) -> io::Result<Option<ForeignUser>> {
+        Ok(self.identify(accepted)?.1)
+    }
+
+    /// Like [`Users::foreign`], and also returns the caller's name or id, if the kernel has told it.
+    pub(crate) fn identify(
+        &self,
+        accepted: &TcpStream,
+    ) -> io::Result<(Option<String>, Option<ForeignUser>)> {
         if self.admits_all {
-            return Ok(None);
+            return Ok((None, None));
         }
         let owner = self.kernel.owner(accepted.peer_addr()?, accepted.local_addr()?)?;
         // After a reset, the answer could be about a new connection between the same addresses.
         accepted.peer_addr()?;
         Ok(match owner {
-            None => Some(ForeignUser::Unknown),
-            Some(_) if owner == self.unmapped => Some(ForeignUser::Unmapped),
-            Some(id) => (!self.admits(id)).then_some(ForeignUser::Id(id)),
+            None => (None, Some(ForeignUser::Unknown)),
+            Some(_) if owner == self.unmapped => (None, Some(ForeignUser::Unmapped)),
+            Some(id) => (Some(self.name_of(id)), (!self.admits(id)).then_some(ForeignUser::Id(id))),
         })
+    }
+
+    /// Does not ask the user database, which may hang.
+    fn name_of(&self, id: u32) -> String {
+        let named =
+            || locked(&self.named).iter().find(|it| *it.1 == Some(id)).map(|it| it.0.clone());
+        match id {
+            0 => "root".to_owned(),
+            _ if id == self.own => self.own_name.clone(),
+            _ => named().unwrap_or_else(|| id.to_string()),
+        }
     }
 
     /// Looks the names up again, at most once a second, and returns whether one of them is this caller now.

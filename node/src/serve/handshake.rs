@@ -14,12 +14,12 @@ use tokio::task::coop;
 use tokio_rustls::TlsAcceptor;
 
 use super::trust;
-use crate::api::access::link::{Link, Links, Proof};
+use crate::api::access::link::{Link, Links, Proof, User};
 use crate::grpc::peer::gate::Gate;
 use crate::runtime::watch;
 use crate::security::audit;
 use crate::security::certificates;
-use crate::security::users::{Unadmitted, Users};
+use crate::security::users::Users;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
@@ -53,7 +53,7 @@ impl Handshakes {
             (stream.peer_addr().ok()?, self.gate.security(), [0; 2]);
         // A socket of both families shows an IPv4 caller as ::ffff:a.b.c.d.
         remote.set_ip(remote.ip().to_canonical());
-        let foreign_user = self.foreign_user(&stream).ok()?;
+        let user = self.user(&stream).ok()?;
         if port == Port::Peer {
             self.gate.knock();
         }
@@ -64,7 +64,7 @@ impl Handshakes {
         }
         if first[0] == HANDSHAKE {
             if port == Port::Peer || self.is_certified() {
-                return self.accept(stream, remote, foreign_user).await;
+                return self.accept(stream, remote, user).await;
             }
             if security.is_secured() {
                 // The CA has not arrived yet, so a client could not verify this node.
@@ -72,20 +72,20 @@ impl Handshakes {
             }
             audit::refused(remote.ip(), "the caller speaks TLS, and this cluster is not secured");
         }
-        Some((Box::new(stream), self.links.open(remote, Proof::Plain, foreign_user)))
+        Some((Box::new(stream), self.links.open(remote, Proof::Plain, user)))
     }
 
     /// Looks the caller's user up, if the node checks users. After an error, the caller may try again.
-    fn foreign_user(&self, stream: &TcpStream) -> io::Result<Option<Unadmitted>> {
+    fn user(&self, stream: &TcpStream) -> io::Result<User> {
         if !self.gate.security().checks_users() {
-            return Ok(None);
+            return Ok(User::default());
         }
-        let foreign = self.users.foreign(stream).inspect_err(|error| {
+        let (name, foreign) = self.users.identify(stream).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotConnected {
                 audit::refused("a caller", format_args!("cannot look up its user: {error}"));
             }
         })?;
-        Ok(foreign.map(|user| (user, Arc::clone(&self.users))))
+        Ok(User { name, foreign: foreign.map(|user| (user, Arc::clone(&self.users))) })
     }
 
     /// Whether clients can verify this node. A new node can be ready before [`trust::follow`] has noticed the CA in its
@@ -100,14 +100,14 @@ impl Handshakes {
         &self,
         stream: TcpStream,
         remote: SocketAddr,
-        foreign_user: Option<Unadmitted>,
+        user: User,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
         let accepted =
             TlsAcceptor::from(Arc::new(self.gate.security().server())).accept(stream).await;
         let stream = accepted.inspect_err(|error| log(remote, error)).ok()?;
         let key = stream.get_ref().1.peer_certificates().and_then(certificates::fingerprint);
         let proof = key.map_or(Proof::Anonymous, Proof::Key);
-        Some((Box::new(stream), self.links.open(remote, proof, foreign_user)))
+        Some((Box::new(stream), self.links.open(remote, proof, user)))
     }
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import math
+import shlex
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ def note_withheld(namespace: str, request: Request, seconds: float) -> None:
         namespace,
         f"lock {request.name!r} is withheld for up to {left}: a holder from before the cluster was "
         "restored, recovered or moved may still run. If it has ended, run "
-        f"holdfast lock release --withheld in namespace {namespace!r}",
+        f"holdfast lock release --withheld --namespace={shlex.quote(namespace or 'default')}",
     )
 
 

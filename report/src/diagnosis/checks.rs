@@ -69,7 +69,8 @@ fn member(cluster: &Cluster, node: &Member) -> Option<Finding> {
         State::NotReady => remedies::not_ready(node),
         State::Silent if cluster.slow_link_to(node).is_some() => remedies::slow_link(&node.name),
         State::Silent if node.answers_caller => remedies::link(node),
-        State::Silent => remedies::silent(node, cluster.leader.is_some()),
+        State::Silent if cluster.may_be_slow(node) => remedies::slow_or_down(node),
+        State::Silent => remedies::silent(cluster, node),
     };
     Some(finding(Problem, "member", cluster.trouble(node), help))
 }
@@ -168,7 +169,11 @@ fn sync(node: &Member) -> Option<Finding> {
 fn versions(cluster: &Cluster) -> Option<Finding> {
     let versions =
         cluster.nodes.iter().filter_map(|node| Some((node.version.as_deref()?, node.name.clone())));
-    let what = format!("the nodes run different releases: {}", differing(versions)?);
+    let differ = differing(versions).map(|it| format!("the nodes run different releases: {it}"));
+    let waits = cluster.upgrade().filter(|it| !it.awaited.is_empty());
+    let waits = waits.map(|it| format!("the cluster is at {}", it.text()));
+    let what =
+        differ.into_iter().chain(waits).reduce(|differ, waits| format!("{differ}; {waits}"))?;
     Some(finding(Warning, "version", what, remedies::VERSIONS))
 }
 

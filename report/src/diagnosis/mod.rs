@@ -5,6 +5,7 @@
 
 mod checks;
 mod remedies;
+mod upgrade;
 mod verdict;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use holdfast_proto::{are_kin, succeeds};
 pub use super::alarm::Alarm;
 use super::words::{detail, fine, node_name};
 pub use checks::findings;
+pub use upgrade::Upgrade;
 pub use verdict::Outage;
 
 /// The header of the status page that has its verdict, as the name of a [`Verdict`]. `holdfast ui` reads it.
@@ -24,6 +26,8 @@ pub const VERDICT_HEADER: &str = "holdfast-verdict";
 
 /// A failing link with a shorter round trip than this fails for another reason, such as lost packets.
 const SLOW_MIN: Duration = Duration::from_millis(500);
+/// The nodes need up to this long to measure a link that is too slow.
+const SLOW_KNOWN_AFTER: Duration = Duration::from_secs(20);
 
 /// The overall health of a cluster (the verdict), and the facts that it is based on.
 #[derive(Debug, Clone)]
@@ -171,6 +175,14 @@ impl Cluster {
         let links = self.links().filter(|(_, link)| Some(link.node_id) == node.id);
         let slow = links.filter_map(|(from, link)| Some((from, slow_round_trip(link)?)));
         slow.min_by_key(|(from, _)| Some(*from) != self.leader)
+    }
+
+    /// Whether the calls to a silent member time out, and not for long enough to tell a slow link from a dead node.
+    fn may_be_slow(&self, node: &Member) -> bool {
+        let mut links =
+            self.links().filter(|(_, link)| Some(link.node_id) == node.id && link.failing);
+        node.silent.is_some_and(|silent| silent < SLOW_KNOWN_AFTER)
+            && links.next().is_some_and(|first| first.1.timed_out && links.all(|it| it.1.timed_out))
     }
 
     /// The number of voters that form a majority.

@@ -2,7 +2,7 @@
 
 use holdfast_proto::v1::AlarmKind;
 
-use super::Member;
+use super::{Cluster, Member};
 use crate::alarm;
 
 pub(super) const BACKUP: &str = "run holdfast backup FILE, and have a timer do it daily";
@@ -46,13 +46,25 @@ pub(super) fn slow_link(nodes: &str) -> String {
     )
 }
 
+/// The remedy for a node whose calls have only just begun to time out.
+pub(super) fn slow_or_down(node: &Member) -> String {
+    let Member { name, peer_endpoint, .. } = node;
+    format!(
+        "{name} may be down, or only slow: check the network to {peer_endpoint}, and look again in 20 s"
+    )
+}
+
 /// The remedy for a node that does not answer at all.
-pub(super) fn silent(node: &Member, has_quorum: bool) -> String {
+pub(super) fn silent(cluster: &Cluster, node: &Member) -> String {
     let name = &node.name;
     let start = format!("start {name}, or check its log and the network to {}", node.peer_endpoint);
-    match has_quorum {
-        true => format!("{start}. If its disk is lost: holdfast members replace {name}"),
-        false => start,
+    let price = match cluster.upgrade().is_some_and(|it| it.awaits(node)) {
+        true => ". That ends the way back to the previous release, if no other node still runs it",
+        false => "",
+    };
+    match cluster.leader {
+        Some(_) => format!("{start}. If its disk is lost: holdfast members replace {name}{price}"),
+        None => start,
     }
 }
 

@@ -81,6 +81,8 @@ impl Status<'_> {
         let alarm =
             |(node, alarm): &(u64, Alarm)| json!({ "node": node_name(*node), "text": alarm.line });
         let sound = cluster.voters().filter(|voter| voter.state == State::Sound).count();
+        let upgrade = cluster.upgrade();
+        let awaited = upgrade.iter().flat_map(|it| &it.awaited);
         json!({
             "schema": STATUS,
             "verdict": verdict,
@@ -95,6 +97,9 @@ impl Status<'_> {
             "changesources": totals.map(|it| it.changesources),
             "changesources_owned": totals.map(|it| it.changesources_owned),
             "masters_alive": totals.map(|it| it.masters_alive),
+            "feature_level": upgrade.as_ref().map(|it| it.level),
+            "feature_level_possible": upgrade.as_ref().map(|it| it.possible),
+            "feature_level_waits_for": Value::from_iter(awaited.map(|node| node.name.clone())),
             "alarms": Value::from_iter(cluster.alarms.iter().map(alarm)),
             "nodes": self.nodes,
             "links": links(cluster),

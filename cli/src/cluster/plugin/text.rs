@@ -14,7 +14,7 @@ use holdfast_report::plugin::{self, Layout, Role, Skip, Takeover, Warning};
 use holdfast_report::words::ago;
 
 use super::{MasterReport, Report, SourceReport};
-use crate::output::{Table, one_line, or_dash};
+use crate::output::{Table, one_line, or_dash, remedy};
 use crate::words::counted;
 
 pub(crate) use holdfast_report::plugin::text::owns;
@@ -44,7 +44,7 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
     let mut warnings = [owners, warnings(&report.sources, now)].concat();
     if !report.has_all_polls && report.masters.iter().any(MasterReport::has_status) {
         let unread = "warning: not all polls could be read in time; see holdfast changesource list";
-        warnings.push(unread.to_owned());
+        warnings.push(remedy::here(unread));
     }
     warnings.extend(skipped_warnings(&report.masters));
     for block in [
@@ -100,7 +100,10 @@ pub(crate) fn site_warnings(sites: &[Site]) -> Vec<String> {
 
 fn warning_lines(warnings: impl IntoIterator<Item = Warning>) -> Vec<String> {
     let lines = |Warning { what, names, help, .. }| {
-        [one_line(&format!("warning: {what} {}", names_text(&names))), format!("   help: {help}")]
+        [
+            one_line(&format!("warning: {what} {}", names_text(&names))),
+            format!("   help: {}", remedy::here(help)),
+        ]
     };
     warnings.into_iter().flat_map(lines).collect()
 }
@@ -212,7 +215,8 @@ fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
 /// Returns the line below a truncated table that says how many rows were omitted.
 fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<String> {
     let more = format!("more {noun}");
-    (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))
+    let line = || format!("and {}: holdfast {command}", counted(all - shown, &more));
+    (all > shown).then(|| remedy::here(&line()))
 }
 
 /// Describes a take-over, as in "claims of master-a, 3 min ago".

@@ -20,6 +20,7 @@ pub(crate) fn text(assessment: &Assessment, sources: Option<(usize, usize)>) -> 
         lines.push(format!("alarm {}: {}", node_name(*node), alarm.line));
     }
     lines.extend(out_of_reach(assessment));
+    lines.extend(cluster.upgrade().map(|upgrade| upgrade.text()));
     let mut lines: Vec<String> = lines.iter().map(|line| one_line(line)).collect();
     match assessment.links().any(|(_, link)| link.failing) {
         true => lines.push(link_table(assessment)),

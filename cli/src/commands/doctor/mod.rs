@@ -68,7 +68,8 @@ fn exit(cluster: &Assessment, findings: &[Finding]) -> Exit {
 }
 
 fn text(cluster: &Assessment, findings: &[Finding], took: Duration) -> String {
-    let mut blocks = vec![node_table(cluster)];
+    let level = cluster.cluster().upgrade().map(|it| format!("\n{}", one_line(&it.text())));
+    let mut blocks = vec![node_table(cluster) + &level.unwrap_or_default()];
     let links = cluster.links().count();
     blocks.extend((links > 0).then(|| status::text::link_table(cluster)));
     blocks.extend(findings.iter().map(|Finding { level, what, help, .. }| {

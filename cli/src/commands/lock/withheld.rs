@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::args::operand;
 use crate::cluster::Connection;
-use crate::output::{Exit, Outcome, Output, shell, with_schema};
+use crate::output::{Exit, Outcome, Output, with_schema};
 use crate::words::human;
 
 /// How often a waiter checks, without a call, whether its client has changed to another cluster.
@@ -28,7 +28,7 @@ pub(super) async fn tell(connection: &Connection, name: &str, output: Output) ->
             && let Ok(lock) = connection.client.locks().describe(name).await
         {
             read_in = cluster;
-            if let Some(why) = lock.and_then(|lock| why(connection, &lock)) {
+            if let Some(why) = lock.and_then(|lock| why(&lock)) {
                 output.note(&why);
             }
         }
@@ -38,7 +38,7 @@ pub(super) async fn tell(connection: &Connection, name: &str, output: Output) ->
 /// Explains a lock that was not granted. `None` if it is not withheld, or if the cluster does not answer at once.
 pub(super) async fn explain(connection: &Connection, name: &str) -> Option<String> {
     let lock = connection.within(EXPLAIN_MAX).client.locks().describe(name).await;
-    why(connection, &lock.ok()??)
+    why(&lock.ok()??)
 }
 
 /// Runs `holdfast lock release --withheld`, for one lock or for all locks of the namespace.
@@ -66,15 +66,11 @@ pub(super) async fn release(
     Ok(Exit::Done)
 }
 
-fn why(connection: &Connection, lock: &LockUse) -> Option<String> {
+fn why(lock: &LockUse) -> Option<String> {
     let left = placeholders(lock).map(|holder| holder.remaining).max()?;
-    let namespace = match connection.client.namespace() {
-        "" | "default" => String::new(),
-        other => format!(" {}", shell::option("--namespace", other)),
-    };
     Some(format!(
         "lock {} is withheld for up to {}: a holder from before the cluster was restored, recovered \
-         or moved may still run. If it has ended: holdfast lock release {} --withheld{namespace}",
+         or moved may still run. If it has ended: holdfast lock release {} --withheld",
         lock.name,
         human(left),
         operand(&lock.name)

@@ -14,7 +14,7 @@ use super::{add, audited, text};
 use crate::support::wire::Wire;
 
 const OF_ALL: &str =
-    "Status GetHealth ListMembers ListNamespaces GetLastBackup GetSecurity Exchange";
+    "Status GetHealth GetLoad ListMembers ListNamespaces GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
 /// The read-only calls. `Commit` is among them because the test sends an empty commit, which writes nothing.
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource GetMove \

@@ -1,5 +1,6 @@
 //! What a cluster reports: status, probes, metrics, logs and the page.
 
+mod callers;
 mod events;
 mod log_pipe;
 mod looking;

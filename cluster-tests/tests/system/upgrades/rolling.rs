@@ -32,10 +32,14 @@ fn nodes_of_the_previous_release_are_replaced_one_by_one_under_load() -> anyhow:
         replace(site, 3, &old).await.context("the way back")?;
         for number in 1..=3 {
             queue.move_up().await?;
+            if number == 3 {
+                tells(site, "waits for n3").await?;
+            }
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
             has_spare(site).await?;
         }
+        tells(site, &format!("feature level {}\n", holdfast_machine::level::KNOWN)).await?;
         queue.end_with_weights().await?;
         let (written, _) = load.end().await?;
         report(
@@ -127,6 +131,13 @@ async fn has_spare(site: &Site) -> anyhow::Result<()> {
         said.stdout.starts_with("Healthy. One more node can fail.").then_some(())
     })
     .await
+}
+
+/// Waits until `status` and `doctor` say this about the feature level.
+async fn tells(site: &Site, text: &str) -> anyhow::Result<()> {
+    let first = site.machine(1);
+    let says = |verb| first.holdfast(&[verb, "--endpoints", &first.endpoint()]).is_ok_and(|it| it.stdout.contains(text));
+    wait_for(text, HANG, async || (says("status") && says("doctor")).then_some(())).await
 }
 
 /// Waits until every voter has all log entries that the leader had when this function was called.

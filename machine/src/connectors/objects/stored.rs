@@ -24,7 +24,7 @@ use crate::base::fault::Fault;
 #[cfg(feature = "plant")]
 use crate::base::plant::{self, Plant};
 use crate::base::table::{Described, Table, Txn, Value, View};
-use crate::base::usage::Amount;
+use crate::base::usage::Body;
 use crate::connectors::objects::{Record, uploads};
 
 /// Objects by namespace, id and upload.
@@ -59,12 +59,17 @@ impl Object {
     }
 }
 
-/// The size of an object's body, and the count 1 if the row is settled; `None` for a row of another table.
-pub(crate) fn amount(key: &[u8], value: &[u8]) -> Option<Result<Amount, Fault>> {
+/// An object's body, and whether its row is settled; `None` for a row of another table.
+pub(crate) fn body(key: &[u8], value: &[u8]) -> Option<Result<(Body, bool), Fault>> {
     OBJECTS.row(key, Some(value)).map(|row| {
         let ((_, _, upload), object) = row?;
-        let bytes = chunks::checked_bytes(key, object.map_or(0, |object| object.body_bytes))?;
-        Ok(Amount { count: u64::from(upload == SETTLED), bytes })
+        let (bytes, chunks) = object.map_or_default(|it| (it.body_bytes, it.chunks));
+        let start =
+            |hash: &Hash| u64::from_le_bytes(*hash.0.first_chunk().expect("a hash is longer"));
+        let hash = chunks
+            .iter()
+            .fold(0, |hash: u64, chunk| hash.wrapping_mul(31).wrapping_add(start(chunk)));
+        Ok((Body { hash, bytes: chunks::checked_bytes(key, bytes)? }, upload == SETTLED))
     })
 }
 

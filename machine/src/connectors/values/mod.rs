@@ -38,11 +38,9 @@ use serde::{Deserialize, Serialize};
 pub use self::lifetimes::{Lifetime, next_expiry_ms};
 pub use self::read::{
     Found, Listed, Object, Page, created_revision, get, get_many, list, list_objects, list_prefix,
-    object_id,
+    object, object_id,
 };
-pub(crate) use self::remove::{
-    first_object, object_key, remove_name, remove_within, stored_object,
-};
+pub(crate) use self::remove::{first_object, object_key, remove_name, remove_within};
 pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe, is_renewal};
 pub use self::write::Write;
 pub(crate) use self::write::{add, add_growth, current, delete, import_item, put, put_growth};

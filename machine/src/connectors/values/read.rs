@@ -61,6 +61,12 @@ pub fn object_id(
     OBJECT_IDS.get(state.view(), (namespace, name, class_name))
 }
 
+/// An object by its id, even while it is being removed.
+pub fn object(state: &State, namespace: &str, id: i64) -> Result<Option<Object>, Fault> {
+    let named = OBJECTS.get(state.view(), (namespace, id))?;
+    Ok(named.map(|Named { name, class_name, .. }| Object { id, name, class_name }))
+}
+
 /// The revision that created or imported an object; 0 if the object does not exist, or is older than feature level 8.
 pub fn created_revision(state: &State, namespace: &str, object: i64) -> Result<u64, Fault> {
     Ok(OBJECTS.get(state.view(), (namespace, object))?.map_or(0, |named| named.created_revision))

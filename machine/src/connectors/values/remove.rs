@@ -1,6 +1,5 @@
 //! Removes the rows of an object, for [`removal`](crate::removal).
 
-use super::read::Object;
 use super::rows::{self, ITEMS, Named, OBJECT_IDS, OBJECTS};
 use super::{creators, lifetimes};
 use crate::base::fault::{Fault, Stop};
@@ -53,16 +52,6 @@ fn free_name(txn: &mut Txn<'_>, namespace: &str, id: i64) -> Result<(), Fault> {
         OBJECT_IDS.delete(txn, key);
     }
     Ok(())
-}
-
-/// An object that has a row, even if it is being removed.
-pub(crate) fn stored_object(
-    view: View<'_>,
-    namespace: &str,
-    id: i64,
-) -> Result<Option<Object>, Fault> {
-    let named = OBJECTS.get(view, (namespace, id))?;
-    Ok(named.map(|Named { name, class_name, .. }| Object { id, name, class_name }))
 }
 
 /// The lowest id that has a row in a namespace.

@@ -66,6 +66,12 @@ impl fmt::Display for Caller {
     }
 }
 
+/// The name under which a caller is counted and logged: its credential, or on a plain cluster that of its connection.
+pub(crate) fn name_of<'a>(caller: Option<&'a Caller>, link: Option<&'a Link>) -> &'a str {
+    let credential = caller.and_then(Caller::credential).map(|it| it.name.as_str());
+    credential.or(link.map(|link| link.who.as_str())).unwrap_or("this node")
+}
+
 /// Middleware that authenticates every request on the client port.
 pub(crate) async fn identify(
     State(node): State<Arc<Node>>,

@@ -1,6 +1,7 @@
 //! The service `Cluster`: sessions, node status and membership.
 
 use holdfast_machine::sessions::{Command, Reply};
+use holdfast_machine::trust::Role;
 use holdfast_machine::{limits, trust};
 use holdfast_proto::v1;
 use holdfast_proto::v1::cluster_client::ClusterClient;
@@ -59,6 +60,18 @@ pub(super) async fn close_session(
         return Err(unexpected(reply));
     };
     Ok(v1::CloseSessionResponse { header })
+}
+
+pub(super) async fn get_load(call: Call, _: v1::GetLoadRequest) -> Result<v1::GetLoadResponse> {
+    let (node, caller) = (&call.node, call.caller.as_deref());
+    // A monitor reads the same in the metrics.
+    let role = caller.and_then(Caller::credential).map(|credential| credential.role);
+    let sees_all = caller.is_none() || matches!(role, Some(Role::Admin | Role::Monitor));
+    let mut callers = node.load.all();
+    callers.retain(|it| {
+        sees_all || (!it.namespace.is_empty() && may_see(node, caller, &it.namespace))
+    });
+    call.sized(v1::GetLoadResponse { header: call.header_now(), callers })
 }
 
 pub(super) async fn list_namespaces(

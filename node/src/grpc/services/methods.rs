@@ -35,6 +35,7 @@ use crate::api::call::{Call, Result};
 use crate::api::outlet;
 use crate::grpc::predecode;
 use crate::grpc::rules::{Ruled, guarded};
+use crate::monitoring::load::Tally;
 use crate::request::node::Node;
 use crate::runtime::lanes::LISTS;
 use crate::runtime::locked;
@@ -115,7 +116,7 @@ fn methods() -> HashMap<&'static str, Method> {
         (duplex $path:literal, $request:ty, $response:ty, $serve:path) => {
             Handler::Duplex(|node, request| {
                 duplex::<$request, $response, _>(node, request, |call, messages| {
-                    guarded(name_of($path), call, messages, $serve).boxed()
+                    guarded(name_of($path), messages.rule(), call, messages, $serve).boxed()
                 })
                 .boxed()
             })
@@ -124,7 +125,7 @@ fn methods() -> HashMap<&'static str, Method> {
         (stream $path:literal, $request:ty, $response:ty, $serve:path) => {
             Handler::Fed(|call, message| {
                 let answer = decoded::<$request, Responses<$response>>($path, call, message, $serve);
-                answer.map_ok(Responses::into_body).boxed()
+                answer.map_ok(|(it, tally)| outlet::tallied(it.into_body(), tally)).boxed()
             })
         };
         ($unary:ident $path:literal, $request:ty, $response:ty, $serve:path) => {
@@ -152,7 +153,10 @@ async fn unary<Q: Message + Default + Ruled, A: Message, R: Into<tonic::Response
     message: Bytes,
     serve: impl AsyncFnOnce(Call, Q) -> Result<R>,
 ) -> Result<tonic::Response<Vec<u8>>> {
-    Ok(decoded(path, call, message, serve).await?.into().map(|answer| answer.encode_to_vec()))
+    let (answer, tally) = decoded(path, call, message, serve).await?;
+    let answer = answer.into().map(|answer| answer.encode_to_vec());
+    tally.sent(answer.get_ref().len());
+    Ok(answer)
 }
 
 async fn decoded<Q: Message + Default + Ruled, R>(
@@ -160,10 +164,14 @@ async fn decoded<Q: Message + Default + Ruled, R>(
     call: Call,
     message: Bytes,
     serve: impl AsyncFnOnce(Call, Q) -> Result<R>,
-) -> Result<R> {
+) -> Result<(R, Arc<Tally>)> {
+    let bytes = message.len();
     // Use the status code that tonic uses for a request that it cannot decode.
     let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-    guarded(name_of(path), call, request, serve).await
+    let rule = request.rule();
+    let tally = call.count(&rule, bytes);
+    let answer = guarded(name_of(path), rule, call, request, serve).await;
+    Ok((answer.inspect_err(|_| tally.refused())?, tally))
 }
 
 async fn duplex<Q, A, S>(

@@ -98,7 +98,8 @@ impl Exchange {
         while self.running.len() < CALLS_MAX {
             let Some(piped) = self.waiting.pop_front() else { return };
             let (node, caller) = (&self.opener.node, self.opener.caller.clone());
-            let call = Call { caller, is_piped: true, ..Call::new(node) };
+            let call =
+                Call { caller, link: self.opener.link.clone(), is_piped: true, ..Call::new(node) };
             self.running.push(answer(call, piped).boxed());
         }
     }

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::api::access::guard::Check;
-use crate::api::call::{Call, Result, namespace, submit};
+use crate::api::call::{Call, Result, namespace};
 use crate::api::connector::{ConnectorCommand as _, ConnectorReply as _, unexpected};
 use crate::grpc::rules::Ruled as _;
 use crate::runtime;
@@ -76,7 +76,9 @@ async fn stage_all(
             message = messages.message(), if is_open => match message? {
                 None => has_ended = true,
                 Some(message) => {
-                    if let Some(check) = Check::of_call(call, "Upload", || message.rule()) {
+                    let rule = message.rule();
+                    call.count(&rule, prost::Message::encoded_len(&message));
+                    if let Some(check) = Check::of_call(call, "Upload", || rule) {
                         check.run().await?;
                     }
                     let message = read(message).map_err(|error| call.node.bad_request(error))?;
@@ -104,7 +106,7 @@ async fn stage_all(
 async fn stage(call: &Call, message: Message) -> Result<(usize, v1::UploadResponse)> {
     let Message { number, bytes, command } = message;
     let request = Request { origin: None, command: command.wrap() };
-    let (reply, revision) = submit(&call.node, request, call.deadline()).await?;
+    let (reply, revision) = call.submit(request, call.deadline()).await?;
     let reply = Reply::unwrap_from(reply)?;
     let Reply::Staged = reply else {
         return Err(unexpected(reply));

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::peer::Event;
 use holdfast_proto::peer::event::What;
+use holdfast_proto::peer::{Event, Presence};
 use prost::Message as _;
 
 use super::loss::Cause;
@@ -16,6 +16,8 @@ use super::loss::Cause;
 pub(super) const KEPT_MAX: usize = 20;
 /// A larger event is dropped, because every node would copy and store it. The longest names need half of this.
 pub(super) const EVENT_BYTES_MAX: usize = 16 << 10;
+/// Two nodes date the same cut at most this far apart, in milliseconds.
+const SAME_CUT_MS_MAX: u64 = 5000;
 
 /// The category of an event. Each kind has its own limit, so frequent kinds cannot push out rare ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +25,7 @@ pub(super) enum Kind {
     Election,
     Failure,
     HandOver,
+    Unowned,
     Membership,
     Presence,
 }
@@ -40,23 +43,42 @@ pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
         }
     }
     all.sort_by_cached_key(|event| (event.at_unix_ms, event.encode_to_vec()));
+    drop_what_cut_off_nodes_saw(&mut all);
     // Several nodes may each record, at different times, that a node fell silent or returned. Keep the earliest record.
     let mut last = BTreeMap::new();
     all.retain(|event| {
-        presence(event).is_none_or(|(id, is_silent)| last.insert(id, is_silent) != Some(is_silent))
+        presence(event)
+            .is_none_or(|(it, is_silent)| last.insert(it.node_id, is_silent) != Some(is_silent))
     });
     all.reverse();
     trimmed(all)
 }
 
-/// Returns the node's id and `true` for a `Silent` event, the id and `false` for `Back`, and otherwise `None`.
-pub(super) fn presence(event: &Event) -> Option<(u64, bool)> {
+/// A node that is cut off sees all others fall silent. If a leader with a quorum lost that node at the same time, they
+/// never did.
+fn drop_what_cut_off_nodes_saw(events: &mut Vec<Event>) {
+    let silence = |event: &Event| {
+        presence(event).map(|(it, _)| (*it, event.at_unix_ms.saturating_sub(it.silent_ms)))
+    };
+    let lost = Vec::from_iter(events.iter().filter_map(silence).filter(|(it, _)| it.seen_by == 0));
+    events.retain(|event| {
+        let Some((seen, since)) = silence(event) else { return true };
+        let is_cut = |(lost, at): &(Presence, u64)| {
+            lost.node_id == seen.seen_by && at.abs_diff(since) <= SAME_CUT_MS_MAX
+        };
+        !lost.iter().any(is_cut)
+    });
+}
+
+/// Returns the record and `true` for a `Silent` event, the record and `false` for `Back`, and otherwise `None`.
+pub(super) fn presence(event: &Event) -> Option<(&Presence, bool)> {
     match event.what.as_ref()? {
-        What::Silent(presence) => Some((presence.node_id, true)),
-        What::Back(presence) => Some((presence.node_id, false)),
+        What::Silent(presence) => Some((presence, true)),
+        What::Back(presence) => Some((presence, false)),
         What::Election(_)
         | What::FailOver(_)
         | What::TakeOver(_)
+        | What::Unowned(_)
         | What::Joined(_)
         | What::Left(_) => None,
     }
@@ -67,6 +89,7 @@ pub(super) fn kind(event: &Event) -> Option<Kind> {
         What::Election(_) => Kind::Election,
         What::FailOver(moved) if moved.planned => Kind::HandOver,
         What::FailOver(_) | What::TakeOver(_) => Kind::Failure,
+        What::Unowned(_) => Kind::Unowned,
         What::Joined(_) | What::Left(_) => Kind::Membership,
         What::Silent(_) | What::Back(_) => Kind::Presence,
     })
@@ -87,6 +110,7 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
             (&a.from, &a.by, a.builds, a.recorded_unix_ms)
                 == (&b.from, &b.by, b.builds, b.recorded_unix_ms)
         }
+        (Some(What::Unowned(a)), Some(What::Unowned(b))) => a.revision == b.revision,
         // Node ids are never reused, so two joins (or removals) of the same id are the same event.
         (Some(What::Joined(a)), Some(What::Joined(b)))
         | (Some(What::Left(a)), Some(What::Left(b))) => a == b,
@@ -101,10 +125,13 @@ fn rank(event: &Event) -> ([u64; 3], u64) {
         Some(What::Election(election)) => {
             [election.leaderless_ms.is_none(), !election.measured_by_leader, false].map(u64::from)
         }
-        Some(What::FailOver(moved)) => {
-            [u64::MAX - moved.sources, u64::MAX - moved.last_revision, Cause::of(moved) as u64]
-        }
+        Some(What::FailOver(moved)) => [
+            u64::MAX - moved.sources.saturating_add(moved.repeats),
+            u64::MAX - moved.last_revision,
+            Cause::of(moved) as u64,
+        ],
         Some(What::TakeOver(taken)) => [taken.took_ms.is_none().into(), 0, 0],
+        Some(What::Unowned(unowned)) => [u64::MAX - unowned.sources, 0, 0],
         Some(What::Joined(_) | What::Left(_) | What::Silent(_) | What::Back(_)) | None => [0; 3],
     };
     (merits, event.at_unix_ms)
@@ -116,7 +143,7 @@ fn trimmed(newest_first: Vec<Event>) -> Vec<Event> {
     let mut newer = BTreeMap::new();
     let mut places: Vec<(usize, usize)> = Vec::new();
     for (index, event) in newest_first.iter().enumerate() {
-        let subject = (kind(event), &event.namespace, presence(event).map(|(id, _)| id));
+        let subject = (kind(event), &event.namespace, presence(event).map(|(it, _)| it.node_id));
         let count = newer.entry(subject).or_insert(0);
         places.push((*count, index));
         *count += 1;

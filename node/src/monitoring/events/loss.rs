@@ -31,6 +31,8 @@ pub(super) struct Loss {
     pub(super) master: String,
     pub(super) cause: Cause,
     pub(super) since_unix_ms: u64,
+    /// When the sources were freed.
+    pub(super) at_unix_ms: u64,
 }
 
 impl Cause {
@@ -70,7 +72,7 @@ impl Loss {
             }
             Some(_) | None => (Cause::Handover, now_ms),
         };
-        Ok(Loss { master: master.name.clone(), cause, since_unix_ms })
+        Ok(Loss { master: master.name.clone(), cause, since_unix_ms, at_unix_ms: now_ms })
     }
 }
 

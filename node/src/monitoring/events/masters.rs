@@ -3,12 +3,13 @@
 //! Freeing or granting a change source also writes the master's row at the same revision. That row identifies the old
 //! or new owner. All times come from the log entries, so every node and every replay finds the same events.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
 
+use holdfast_machine::removal::{self, Gone, Id};
 use holdfast_machine::{Applied, Change, Entry, Fault, State, changesources, masters, values};
 use holdfast_proto::peer::event::What;
-use holdfast_proto::peer::{Event, FailOver, Gap, TakeOver};
+use holdfast_proto::peer::{Event, FailOver, Gap, TakeOver, Unowned};
 use holdfast_report::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 
 use super::list::{self, KEPT_MAX};
@@ -16,6 +17,8 @@ use super::loss::{Cause, Loss};
 
 /// Reassignments of one master's change sources count as one failover if at most this many milliseconds apart.
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
+/// A change source that has no owner for this many milliseconds is an event.
+pub(super) const UNOWNED_MS_MIN: u64 = 5000;
 /// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
 /// Maximum number of gaps in an event, which then take up to 3 KB. After that the last gap grows, so that a source may
@@ -32,11 +35,24 @@ const RECORDED_MS_MAX: u64 = 10_000;
 pub(super) struct Moves {
     /// The freed change sources, by namespace and id.
     freed: BTreeMap<(String, i64), Arc<Loss>>,
+    /// The latest losses that are no event yet, oldest first. At most [`KEPT_MAX`].
+    untold: VecDeque<Untold>,
+    /// The first revision of the failover that has last granted a source from a master, by namespace, id and master.
+    recent: BTreeMap<(String, i64, String), u64>,
     /// The latest events, least recently changed first. Holds at most [`KEPT_MAX`] events of each kind.
     latest: Vec<Event>,
     has_news: bool,
     /// The revision of the latest grant of any change source.
     granted: u64,
+    /// The time of the latest grant that is part of a failover.
+    moved_unix_ms: u64,
+}
+
+/// A loss with the first source that it has freed. Each of its sources that is still free has a reference to it.
+struct Untold {
+    loss: Weak<Loss>,
+    first: changesources::Event,
+    revision: u64,
 }
 
 pub(super) fn is_of_source(change: &Change) -> bool {
@@ -56,6 +72,7 @@ impl Moves {
         entry: &Entry,
     ) -> Result<(), Fault> {
         for step in applied.changes.chunk_by(|a, b| a.revision == b.revision) {
+            self.forget_removed(step)?;
             let row = step.iter().find(|change| masters::is_event(&change.key));
             let Some(holdfast_machine::Event::Master(master)) =
                 row.map_or(Ok(None), Change::event)?
@@ -72,19 +89,48 @@ impl Moves {
                     let loss = match &loss {
                         Some(loss) => loss,
                         None => {
-                            &*loss.insert(Arc::new(Loss::of(&master, step, entry, applied, state)?))
+                            let new = Arc::new(Loss::of(&master, step, entry, applied, state)?);
+                            self.await_owners(&new, source, change.revision);
+                            &*loss.insert(new)
                         }
                     };
                     self.free(key, Arc::clone(loss));
                     continue;
                 }
-                if let Some(loss) = self.freed.remove(&key).filter(|it| it.master != master.name) {
+                let is_news = |loss: &Arc<Loss>| {
+                    loss.master != master.name || entry.wall_ms >= loss.at_unix_ms + UNOWNED_MS_MIN
+                };
+                if let Some(loss) = self.freed.remove(&key).filter(is_news) {
                     self.grant(&loss, &master, source, change.revision, entry.wall_ms);
                 }
                 self.granted = change.revision;
             }
         }
         Ok(())
+    }
+
+    /// Makes an event of each loss whose sources have been without an owner for a while.
+    pub(super) fn note_unowned(&mut self, unix_ms: u64) {
+        let is_due = |it: &mut Untold| {
+            it.loss.upgrade().is_none_or(|it| unix_ms >= it.at_unix_ms + UNOWNED_MS_MIN)
+        };
+        while let Some(Untold { loss, first, revision }) = self.untold.pop_front_if(is_due) {
+            let (sources, Some(loss)) = (loss.strong_count() as u64, loss.upgrade()) else {
+                continue;
+            };
+            let is_free = self
+                .freed
+                .get(&(first.namespace.clone(), first.id))
+                .is_some_and(|it| Arc::ptr_eq(it, &loss));
+            let first_source = if is_free { first.name } else { String::new() };
+            let what = Some(What::Unowned(Unowned {
+                from: loss.master.clone(),
+                sources,
+                first_source,
+                revision,
+            }));
+            self.add(Event { at_unix_ms: loss.at_unix_ms, namespace: first.namespace, what });
+        }
     }
 
     pub(super) fn add(&mut self, event: Event) {
@@ -110,6 +156,27 @@ impl Moves {
         self.freed.clear();
     }
 
+    fn forget_removed(&mut self, step: &[Change]) -> Result<(), Fault> {
+        for change in step.iter().filter(|change| is_of_source(change) && change.value.is_none()) {
+            if let Some(holdfast_machine::Event::Removed(removal::Event {
+                namespace,
+                gone: Gone::Id(Id::ChangeSource(id)),
+            })) = change.event()?
+            {
+                self.freed.remove(&(namespace, id));
+            }
+        }
+        Ok(())
+    }
+
+    fn await_owners(&mut self, loss: &Arc<Loss>, first: changesources::Event, revision: u64) {
+        self.untold.retain(|it| it.loss.strong_count() > 0);
+        if self.untold.len() == KEPT_MAX {
+            self.untold.pop_front();
+        }
+        self.untold.push_back(Untold { loss: Arc::downgrade(loss), first, revision });
+    }
+
     fn free(&mut self, source: (String, i64), loss: Arc<Loss>) {
         if self.freed.len() == FREED_MAX {
             // The map is full. Forget the sources that were released on purpose, as most never get a new owner. If the
@@ -130,6 +197,10 @@ impl Moves {
         revision: u64,
         at: u64,
     ) {
+        let pause = at.saturating_sub(std::mem::replace(&mut self.moved_unix_ms, at));
+        if pause > PAUSE_MS_MAX || self.recent.len() == FREED_MAX {
+            self.recent.clear();
+        }
         let continues = |event: &Event| {
             matches!(&event.what, Some(What::FailOver(moved))
                 if moved.from == loss.master && Cause::of(moved) == loss.cause)
@@ -144,7 +215,6 @@ impl Moves {
                     planned: loss.cause == Cause::Handover,
                     forced: loss.cause == Cause::ForcedMove,
                     first_source: source.name,
-                    first_source_id: source.id,
                     first_revision: revision,
                     last_revision: revision,
                     ..FailOver::default()
@@ -160,7 +230,11 @@ impl Moves {
                 moved.gaps.push(Gap { after, before: revision });
             }
             (event.at_unix_ms, moved.last_revision) = (at, revision);
-            moved.sources += 1;
+            let way = (source.namespace, source.id, loss.master.clone());
+            match self.recent.insert(way, moved.first_revision) == Some(moved.first_revision) {
+                true => moved.repeats += 1,
+                false => moved.sources += 1,
+            }
             moved.took_ms = moved.took_ms.max(at.saturating_sub(loss.since_unix_ms));
             match (moved.to.contains(&to.name), moved.to.len()) {
                 (true, _) => {}
@@ -228,7 +302,8 @@ mod tests {
     fn free_sources_are_bounded_and_failures_are_forgotten_last() {
         let mut moves = Moves::default();
         let mut free = |first: usize, count: usize, cause| {
-            let loss = Arc::new(Loss { master: String::new(), cause, since_unix_ms: 0 });
+            let loss =
+                Arc::new(Loss { master: String::new(), cause, since_unix_ms: 0, at_unix_ms: 0 });
             for id in (0..).skip(first).take(count) {
                 moves.free((String::new(), id), Arc::clone(&loss));
             }

@@ -57,10 +57,14 @@ impl Events {
     pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
         let mut known = locked(&self.known);
         let last = known.list.iter().find_map(|event| {
-            let (id, was_silent) = list::presence(event)?;
-            (id == presence.node_id).then_some((event.at_unix_ms, was_silent))
+            let (last, was_silent) = list::presence(event)?;
+            (last.node_id == presence.node_id).then_some((
+                event.at_unix_ms,
+                was_silent,
+                last.seen_by,
+            ))
         });
-        let (last_ms, was_silent) = last.unwrap_or_default();
+        let (last_ms, was_silent, seen_by) = last.unwrap_or_default();
         if was_silent == is_silent {
             return;
         }
@@ -69,6 +73,7 @@ impl Events {
         let what = if is_silent {
             What::Silent(presence)
         } else {
+            presence.seen_by = seen_by;
             presence.silent_ms = at_unix_ms - last_ms;
             What::Back(presence)
         };
@@ -92,6 +97,12 @@ impl Events {
             }
         }
         Ok(())
+    }
+
+    /// Records the change sources that have had no owner for some seconds. Only a leader with a quorum may call this,
+    /// because another node may lack their grants.
+    pub(crate) fn note_unowned(&self, unix_ms: u64) {
+        locked(&self.moves).note_unowned(unix_ms);
     }
 
     /// Forgets the freed change sources after a snapshot is installed, as the skipped entries may have granted them.

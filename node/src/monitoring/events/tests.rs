@@ -5,11 +5,11 @@ use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, level, moves,
     sessions, values,
 };
-use holdfast_proto::peer::{Election, FailOver, TakeOver};
+use holdfast_proto::peer::{Election, FailOver, TakeOver, Unowned};
 use holdfast_report::plugin::{MASTER_CLASS, STATUS_KEY};
 
 use super::list::{EVENT_BYTES_MAX, KEPT_MAX};
-use super::masters::{GAPS_MAX, HEIRS_MAX, PAUSE_MS_MAX};
+use super::masters::{GAPS_MAX, HEIRS_MAX, PAUSE_MS_MAX, UNOWNED_MS_MIN};
 use super::*;
 
 /// The wall-clock time that corresponds to time 0 on the cluster clock.
@@ -422,6 +422,61 @@ fn a_take_over_in_a_shared_database_is_noted_once_and_outlasts_its_record() {
     log.events.merge(late);
     log.store(MASTER_CLASS, "not JSON");
     assert_eq!(log.events.all(), first);
+}
+
+#[test]
+fn a_source_in_a_crash_loop_counts_once() {
+    let mut log = Log::new();
+    let mut owner = log.master("a", LONG_MS);
+    log.source("one", &[owner]);
+    for (next, failed) in [("b", "a"), ("a", "b")].into_iter().cycle().take(7) {
+        owner = log.master(next, LONG_MS);
+        log.source("one", &[owner]);
+        log.now_ms += 500;
+        log.expire(failed);
+    }
+    let counts = log.events.all().0.into_iter().map(|event| match event.what {
+        Some(What::FailOver(it)) => (it.from, it.sources, it.repeats),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(counts), [("a".to_owned(), 1, 3), ("b".to_owned(), 1, 2)]);
+}
+
+#[test]
+fn time_without_an_owner_is_an_event() {
+    let mut log = Log::new();
+    let (a, b) = (log.master("a", LONG_MS), log.master("b", LONG_MS));
+    log.source("alone", &[a]);
+    log.source("spared", &[a, b]);
+    log.expire("a");
+    let unowned = |log: &Log, after_ms| {
+        log.events.note_unowned(EPOCH + after_ms);
+        let told = log.events.all().0.into_iter().filter_map(|event| {
+            let Some(What::Unowned(Unowned { from, sources, first_source, .. })) = event.what else { return None };
+            Some(format!("{from} left {sources}: {first_source}"))
+        });
+        told.collect::<String>()
+    };
+    assert_eq!(unowned(&log, UNOWNED_MS_MIN - 1), "");
+    assert_eq!(unowned(&log, UNOWNED_MS_MIN), "a left 1: alone");
+    log.now_ms = 60_000;
+    let again = log.master("a", LONG_MS);
+    log.source("alone", &[again]);
+    let Some(What::FailOver(back)) = &log.events.all().0[0].what else { panic!("no return") };
+    assert_eq!((&back.to, back.took_ms), (&vec!["a".to_owned()], 60_000));
+}
+
+#[test]
+fn only_the_node_that_was_cut_off_is_back() {
+    let saw = |node_id, seen_by| {
+        let silent = Presence { node_id, seen_by, silent_ms: 0 };
+        let back = Presence { silent_ms: 9000, ..silent };
+        vec![event(19_000 + seen_by, "", What::Back(back)), event(10_000 + seen_by, "", What::Silent(silent))]
+    };
+    let (of_leader, of_n3) = (saw(3, 0), [saw(1, 3), saw(2, 3)].concat());
+    assert_eq!(list::merged(&of_leader, of_n3.clone()), of_leader);
+    assert_eq!(list::merged(&of_n3, of_leader.clone()), of_leader);
+    assert_eq!(list::merged(&[], of_n3).len(), 4, "without a quorum, nothing contradicts n3");
 }
 
 fn event(at_unix_ms: u64, namespace: &str, what: What) -> Event {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
+/// A call that fails after this long has timed out. It is above the longest supported round trip.
+const REFUSAL_MAX: Duration = Duration::from_millis(400);
 /// Round-trip time assumed for a link with no recent measurement. It is the longest time that Holdfast supports.
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 /// Maximum plausible round-trip time. A slower answer indicates a stalled process, not a distant one.
@@ -42,6 +44,8 @@ pub(crate) struct Link {
     pub(crate) failed_at: Option<Instant>,
     /// The last error, kept even after the link recovers. Empty if no call has failed.
     pub(crate) last_error: String,
+    /// Whether the last failure came only after a long wait. A node that is down usually refuses at once.
+    pub(crate) has_timed_out: bool,
     pub(crate) width: Width,
     /// The round trip of the last patient call, while the usual calls fail. No timeout depends on it.
     pub(crate) late_round_trip: Option<Duration>,
@@ -82,7 +86,7 @@ impl LinkStats {
         if link.failed_at.replace(began).is_none() {
             link.since = began;
         }
-        link.last_error = cause;
+        (link.last_error, link.has_timed_out) = (cause, began.elapsed() >= REFUSAL_MAX);
         if link.width == Width::Wide {
             link.width = Width::Unknown;
         }
@@ -172,6 +176,7 @@ impl Link {
             since,
             failed_at: None,
             last_error,
+            has_timed_out: false,
             width: Width::Unknown,
             late_round_trip: None,
         }

@@ -51,7 +51,7 @@ impl Node {
         for (id, waited) in late.into_iter().flatten() {
             let error = format!("no answer within {} ms", waited.as_millis());
             for link in own.links.iter_mut().filter(|link| link.node_id == id && !link.failing) {
-                (link.failing, link.since_ms) = (true, millis(waited));
+                (link.failing, link.timed_out, link.since_ms) = (true, true, millis(waited));
                 link.last_error.clone_from(&error);
             }
             // A follower that answered neither this call nor the leader's appends is hung, so report it as failing.

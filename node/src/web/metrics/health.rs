@@ -5,7 +5,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use holdfast_proto::v1::{BrokenLink, Link, MemberHealth, MemberState, Verdict};
+use holdfast_proto::v1::{BrokenLink, ClusterHealth, Link, MemberHealth, MemberState, Verdict};
+use holdfast_report::diagnosis::Cluster;
 
 use super::page::Page;
 use crate::request::node::Node;
@@ -52,8 +53,26 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
         "1 for each link that fails although the leader reaches both of its ends",
         health.broken_links.iter().map(|link| (ends(link), 1)),
     )?;
+    levels(node, &health, page)?;
     let own = health.members.iter().filter(|member| member.node_id == node.peers.own().node_id);
     links(own.flat_map(|own| &own.report).flat_map(|report| &report.links).collect(), page)
+}
+
+fn levels(node: &Node, health: &ClusterHealth, page: &mut Page<'_>) -> fmt::Result {
+    let cluster = Cluster::judged(node.peers.own().node_id, health, |_| String::new());
+    page.gauge("feature_level", "Feature level of the state", u64::from(node.applied.level()))?;
+    let upgrade = cluster.upgrade();
+    page.gauge_by(
+        "feature_level_possible",
+        "Highest feature level that a member supports",
+        upgrade.as_ref().map(|it| ([], u64::from(it.possible))),
+    )?;
+    let awaited = upgrade.iter().flat_map(|it| &it.awaited).filter_map(|it| it.id);
+    page.gauge_by(
+        "feature_level_awaited",
+        "1 for each member for which a higher feature level waits",
+        awaited.map(|id| ([("node", id.to_string())], 1)),
+    )
 }
 
 fn links(links: Vec<&Link>, page: &mut Page<'_>) -> fmt::Result {

@@ -7,6 +7,7 @@
 //! Values are in base units. Names end in the unit (`_seconds`, `_bytes`), and the names of counters end in `_total`.
 
 mod health;
+mod load;
 mod page;
 mod sites;
 mod sources;
@@ -105,6 +106,7 @@ impl Collector for Now {
         self.replication(&mut page)?;
         self.writing(&mut page)?;
         self.waiting(&mut page)?;
+        load::write(&self.0.load.all(), &mut page)?;
         self.quota(&mut page)?;
         self.state(&mut page)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_machine::grouped;
 use holdfast_proto::peer::event::What;
-use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
+use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver, Unowned};
 use holdfast_report::words::{ago, fine, human, node_name};
 
 use super::inventory::Source;
@@ -13,6 +13,9 @@ use crate::monitoring::events::{Cause, has_granted};
 
 /// How many of the newest events are visible at first. The viewer must click to expand the rest.
 pub(super) const UNFOLDED_MAX: usize = 10;
+/// The time from a release to the next grant is told from this many milliseconds on. It says nothing of the time that
+/// the old owner took to stop.
+const WAIT_MS_MIN: u64 = 1000;
 
 pub(super) struct Line {
     pub(super) key: String,
@@ -53,35 +56,39 @@ pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> 
     events.iter().filter_map(line).collect()
 }
 
-/// Finds a source in the events of its namespace, which come newest first. An event names only its first source. The
-/// others are known by their fences.
+/// Finds the event of a source's present grant, by its fence, among those of its namespace.
 pub(super) fn last_change(events: &[&Event], source: &Source, now: Duration) -> Option<LastChange> {
+    let fence = source.fence?;
     events.iter().find_map(|event| {
         let Some(What::FailOver(moved)) = &event.what else { return None };
-        let is_granted = source.fence.is_some_and(|fence| has_granted(moved, fence));
-        (is_granted || source.id == Some(moved.first_source_id)).then(|| {
-            let time = took(moved.took_ms);
-            let (cause, tone, details) = match Cause::of(moved) {
-                Cause::Handover => ("handover", "good", format!("took {time}")),
-                Cause::Failover => ("failover", "plain", format!("took {time}")),
-                Cause::ForcedMove => {
-                    ("forced move", "plain", format!("{time} after its last renewal"))
+        (has_granted(moved, fence) && source.report.master.as_ref() != Some(&moved.from)).then(
+            || {
+                let time = took(moved.took_ms);
+                let (cause, tone, details) = match Cause::of(moved) {
+                    Cause::Handover => {
+                        ("handover", "good", without_owner(moved).unwrap_or_default())
+                    }
+                    Cause::Failover => ("failover", "plain", format!("took {time}")),
+                    Cause::ForcedMove => {
+                        ("forced move", "plain", format!("{time} after its last renewal"))
+                    }
+                };
+                LastChange {
+                    cause,
+                    tone,
+                    ago: ago(event.at_unix_ms, now),
+                    from: moved.from.clone(),
+                    details,
                 }
-            };
-            LastChange {
-                cause,
-                tone,
-                ago: ago(event.at_unix_ms, now),
-                from: moved.from.clone(),
-                details,
-            }
-        })
+            },
+        )
     })
 }
 
 fn sentence(what: &What) -> Vec<Part> {
     let plain = match what {
         What::FailOver(fail_over) => return moved(fail_over),
+        What::Unowned(unowned) => return lost(unowned),
         What::TakeOver(take_over) => return taken(take_over),
         What::Election(election) => {
             let (leader, term) = (node_name(election.leader_id), election.term);
@@ -104,26 +111,54 @@ fn sentence(what: &What) -> Vec<Part> {
 }
 
 fn moved(event: &FailOver) -> Vec<Part> {
-    let time = took(event.took_ms);
+    let (time, what) = (took(event.took_ms), sources(event.sources, &event.first_source));
+    if event.to == [event.from.as_str()] {
+        let ending = Text(format!(" again, after {time} without an owner"));
+        return vec![Name(event.from.clone()), text(" owns "), what, ending];
+    }
     let (cause, ending) = match Cause::of(event) {
-        Cause::Handover => ("Handover: ", format!(" in {time}")),
+        Cause::Handover => {
+            ("Handover: ", without_owner(event).map(|it| format!(", {it}")).unwrap_or_default())
+        }
         Cause::Failover => {
             ("Failover: ", format!(", {time} after the old owner's last sign of work"))
         }
         Cause::ForcedMove => ("Forced move: ", after_renewal(event.took_ms)),
     };
-    let mut parts = vec![text(cause)];
-    parts.push(match event.sources {
-        1 => Name(event.first_source.clone()),
-        count => Text(format!("{} change sources", grouped(count))),
-    });
-    parts.extend([text(" went from "), Name(event.from.clone())]);
+    let mut parts = vec![text(cause), what, text(" went from "), Name(event.from.clone())];
     for (nth, heir) in event.to.iter().enumerate() {
         parts.extend([text(if nth == 0 { " to " } else { ", " }), Name(heir.clone())]);
     }
     parts.extend(event.to_others.then(|| text(" and others")));
+    let times = || Text(format!(" {} times", grouped(event.sources.saturating_add(event.repeats))));
+    parts.extend((event.repeats > 0).then(times));
     parts.push(Text(ending));
     parts
+}
+
+fn lost(event: &Unowned) -> Vec<Part> {
+    let what = sources(event.sources, &event.first_source);
+    vec![
+        text("No owner: "),
+        Name(event.from.clone()),
+        text(" left "),
+        what,
+        text(" without a successor"),
+    ]
+}
+
+/// One source by its name, or else their number.
+fn sources(count: u64, first: &str) -> Part {
+    match count {
+        1 if !first.is_empty() => Name(first.to_owned()),
+        1 => text("a change source"),
+        _ => Text(format!("{} change sources", grouped(count))),
+    }
+}
+
+fn without_owner(handover: &FailOver) -> Option<String> {
+    (handover.took_ms >= WAIT_MS_MIN)
+        .then(|| format!("after {} without an owner", took(handover.took_ms)))
 }
 
 fn taken(event: &TakeOver) -> Vec<Part> {

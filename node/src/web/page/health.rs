@@ -34,6 +34,8 @@ pub(super) struct Health {
     pub(super) headline: Headline,
     pub(super) leader: Option<String>,
     pub(super) term: u64,
+    /// The feature level, and for which nodes a higher one waits.
+    pub(super) level: Option<String>,
     /// How many voters are working, out of all voters, for example "2 of 3".
     pub(super) voters: String,
     /// A warning that says why and how far this node's lists of masters, change sources and locks may be out of date.
@@ -61,7 +63,9 @@ pub(super) struct NodeRow {
     pub(super) role: &'static str,
     pub(super) state: &'static str,
     pub(super) tone: &'static str,
-    pub(super) address: String,
+    /// Where clients reach it. The port has its colon, and stays on one line.
+    pub(super) host: String,
+    pub(super) port: String,
     pub(super) version: String,
     pub(super) sync: String,
     pub(super) data: String,
@@ -103,6 +107,7 @@ impl Health {
             headline: Headline::new(&cluster, facts.own, voters.0),
             leader: cluster.leader.map(node_name),
             term: facts.health.term,
+            level: cluster.upgrade().map(|upgrade| upgrade.text()),
             voters: format!("{} of {}", voters.0, voters.1),
             behind: behind(&cluster, facts),
             findings: diagnosis::findings(&cluster, backup, facts.security),
@@ -169,6 +174,8 @@ impl NodeRow {
             if other.id == node.id { LinkCell::Own } else { link.map_or(LinkCell::Unknown, cell) }
         };
         let member = node.id.and_then(|id| facts.members.get(&id));
+        let address = member.map_or("", |member| &member.client_endpoint);
+        let (host, port) = address.split_at(address.rfind(':').unwrap_or(address.len()));
         let data = report.map(|it| format!("{} of {}", size(it.state_bytes), size(it.quota_bytes)));
         NodeRow {
             name: node.name.clone(),
@@ -178,7 +185,8 @@ impl NodeRow {
             },
             state,
             tone,
-            address: member.map(|member| member.client_endpoint.clone()).unwrap_or_default(),
+            host: host.to_owned(),
+            port: port.to_owned(),
             version: node.version.clone().unwrap_or_default(),
             sync: node.sync_time().map(fine).unwrap_or_default(),
             data: data.unwrap_or_default(),

@@ -13,6 +13,7 @@ use holdfast_machine::{Fault, State, locks, masters};
 use holdfast_report::machines::Machine;
 use holdfast_report::plugin::site::{self, Site};
 use holdfast_report::plugin::{self, MasterReport, SourceReport, Warning};
+use holdfast_report::words::in_natural_order;
 
 use super::query::folded;
 use crate::monitoring::{buildbot, machines};
@@ -24,8 +25,10 @@ const KEPT_FACTOR: u32 = 50;
 const KEPT_MAX: Duration = Duration::from_secs(30);
 /// Maximum length of each list of namespaces (with masters, change sources or locks). Viewers can type in others.
 const NAMESPACES_MAX: usize = 1000;
-/// Maximum number of lock holders named in one table row of the page. The same limit applies to waiters.
+/// Maximum number of holders, or of waiters, that one table row shows at once.
 pub(super) const PARTIES_MAX: usize = 5;
+/// Maximum number that it names at all. A click shows those beyond [`PARTIES_MAX`].
+pub(super) const NAMED_MAX: usize = 100;
 
 /// The cached inventories by namespace, each with the time that reading it took.
 #[derive(Default)]
@@ -53,8 +56,6 @@ pub(super) struct Inventory {
 /// A change source. Used both for Buildbot masters that share one database and for those with separate databases.
 pub(super) struct Source {
     pub(super) report: SourceReport,
-    /// `None` unless the cluster records the source's owner.
-    pub(super) id: Option<i64>,
     pub(super) fence: Option<u64>,
     pub(super) group: Option<String>,
     /// The first masters that wait for this source. `waiting` is the total number of waiters.
@@ -69,7 +70,7 @@ pub(super) struct Source {
 }
 
 pub(super) struct Lock {
-    /// The lock, with its lists of holders and waiters cut to `PARTIES_MAX` each.
+    /// The lock, with its lists of holders and waiters cut to `NAMED_MAX` each.
     pub(super) held: locks::Held,
     /// The total number of holders. `waiting` is the total number of waiters.
     pub(super) holding: usize,
@@ -155,7 +156,12 @@ impl Inventory {
         let mut masters: Vec<_> = masters.into_iter().zip(reports).collect();
         masters.sort_by_cached_key(|(it, _)| {
             let is_inactive = !it.active && it.claims == 0;
-            (it.lease.is_none(), !is_down(&sites, &it.name), is_inactive, it.name.clone())
+            (
+                it.lease.is_none(),
+                !is_down(&sites, &it.name),
+                is_inactive,
+                in_natural_order(&it.name),
+            )
         });
         let mut locks = reader.locks()?;
         locks.sort_by_key(|lock| (lock.holding > 0, Reverse(lock.waiting)));
@@ -200,15 +206,16 @@ impl Reader<'_> {
             let owner = record.and_then(|it| by_lease.get(&it.claimant.as_ref()?.lease?));
             let group = record.and_then(|record| record.group.clone());
             Ok(Source {
-                id: record.map(|record| record.id),
                 fence: record.and_then(|record| Some(record.claimant.as_ref()?.token)),
-                waiters: waiters.take(PARTIES_MAX).cloned().collect(),
+                waiters: waiters.clone().take(NAMED_MAX).cloned().collect(),
                 waiting: leases.len(),
                 lacks_standby: leases.is_empty() && owner.is_some_and(|it| !it.has_status()),
                 lacks_lease: record
                     .and_then(|it| it.claimant.as_ref())
                     .is_some_and(|it| it.lease.is_none()),
-                words: words([&report.name].into_iter().chain(&report.master).chain(&group)),
+                words: words(
+                    [&report.name].into_iter().chain(&report.master).chain(&group).chain(waiters),
+                ),
                 group,
                 report,
             })
@@ -237,8 +244,8 @@ impl Lock {
         let texts = parties.flat_map(|it| &it.requester).flat_map(|it| [&it.label, &it.host]);
         let words = words([&held.name].into_iter().chain(texts));
         let (holding, waiting) = (held.holders.len(), held.waiters.len());
-        held.holders.truncate(PARTIES_MAX);
-        held.waiters.truncate(PARTIES_MAX);
+        held.holders.truncate(NAMED_MAX);
+        held.waiters.truncate(NAMED_MAX);
         Lock { held, holding, waiting, words }
     }
 }

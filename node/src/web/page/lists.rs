@@ -10,10 +10,11 @@ use holdfast_report::machines::Machine;
 use holdfast_report::plugin::site::{self, Site};
 use holdfast_report::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX};
 use holdfast_report::plugin::{self, Layout, MasterReport, Role, Skipped, Takeover, Warning};
+use holdfast_report::remedy;
 use holdfast_report::words::{ago, human};
 
 use super::events::{self, LastChange};
-use super::inventory::{Inventory, Lock, PARTIES_MAX, Source, is_down};
+use super::inventory::{Inventory, Lock, NAMED_MAX, PARTIES_MAX, Source, is_down};
 use super::query::{List, Paged, Query};
 
 /// If the cached lists are older than this (one refresh interval), the page shows their age.
@@ -36,7 +37,8 @@ pub(super) struct Lists<'a> {
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
-    pub(super) warnings: Vec<(&'a Warning, Level, Names<'a>)>,
+    /// Each with its remedy for this namespace.
+    pub(super) warnings: Vec<(&'a Warning, Level, Names<'a>, String)>,
     /// The oldest overdue polls. `overdue_count` is the number of all overdue polls.
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
@@ -85,15 +87,17 @@ pub(super) struct LockRow<'a> {
     pub(super) waiters: Parties<'a>,
 }
 
-/// The first names of a list, and how many are left out.
+/// The first names of a list, those that a click shows, and how many are left out.
 pub(super) struct Names<'a> {
     pub(super) first: &'a [String],
+    pub(super) folded: &'a [String],
     pub(super) more: usize,
 }
 
-/// The first holders or waiters of a lock, and how many are left out.
+/// The same for the holders or waiters of a lock.
 pub(super) struct Parties<'a> {
     pub(super) first: Vec<PartyRow<'a>>,
+    pub(super) folded: Vec<PartyRow<'a>>,
     pub(super) more: usize,
 }
 
@@ -124,6 +128,8 @@ impl<'a> Lists<'a> {
         };
         let found_locks = locks.iter().filter(|lock| is_found(&lock.words));
         let overdue = text::overdue(sources.iter().map(|source| &source.report), now);
+        let remedy =
+            |it: &Warning| remedy::in_namespace(it.help, remedy::unless_default(namespace));
         Lists {
             masters: query.page(List::Masters, masters.iter(), |(master, report)| {
                 MasterRow::new(master, report, sites, query, now)
@@ -144,7 +150,7 @@ impl<'a> Lists<'a> {
             has_fences: sources.iter().any(|source| source.fence.is_some()),
             warnings: warnings
                 .iter()
-                .map(|it| (it, level(it), Names::new(&it.names, it.names.len())))
+                .map(|it| (it, level(it), Names::new(&it.names, it.names.len()), remedy(it)))
                 .collect(),
             overdue_count: overdue.len(),
             overdue: overdue.into_iter().take(WARNINGS_MAX).collect(),
@@ -158,7 +164,7 @@ impl<'a> Lists<'a> {
     /// The severity of the worst entry that the namespace adds to the findings.
     pub(super) fn worst(&self) -> Option<Level> {
         let has_others = self.overdue_count > 0 || self.skipped.is_some();
-        let levels = self.warnings.iter().map(|(_, level, _)| *level);
+        let levels = self.warnings.iter().map(|(_, level, ..)| *level);
         levels.chain(has_others.then_some(Level::Warning)).min()
     }
 
@@ -225,6 +231,7 @@ impl<'a> MachineRow<'a> {
     fn new(machine: &'a Machine, query: &Query) -> MachineRow<'a> {
         let tone = match (machine.is_drained, machine.masters_alive) {
             (true, _) => "warn",
+            (false, 0) if machine.sources > 0 => "warn",
             (false, 0) => "off",
             (false, _) => "good",
         };
@@ -247,8 +254,9 @@ impl<'a> SourceRow<'a> {
 
 impl<'a> Names<'a> {
     fn new(names: &'a [String], count: usize) -> Names<'a> {
-        let first = &names[..names.len().min(PARTIES_MAX)];
-        Names { first, more: count - first.len() }
+        let named = &names[..names.len().min(NAMED_MAX)];
+        let (first, folded) = named.split_at(named.len().min(PARTIES_MAX));
+        Names { first, folded, more: count - named.len() }
     }
 }
 
@@ -262,7 +270,10 @@ impl<'a> LockRow<'a> {
             ..PartyRow::new(held, it.lease, &it.party, Some(it.token), now)
         };
         let waiter = |it: &'a locks::Waiter| PartyRow::new(held, it.lease, &it.party, None, now);
-        let parties = |first: Vec<_>, all: usize| Parties { more: all - first.len(), first };
+        let parties = |mut first: Vec<_>, all: usize| {
+            let more = all - first.len();
+            Parties { folded: first.split_off(first.len().min(PARTIES_MAX)), first, more }
+        };
         LockRow {
             name: &held.name,
             holders: parties(held.holders.iter().map(holder).collect(), *holding),

@@ -9,6 +9,18 @@ use unicode_normalization::char::is_combining_mark;
 pub(super) const ROWS_MAX: usize = 25;
 /// Maximum number of search words used. The limit exists because each word is looked up in every row.
 pub(super) const SEARCH_WORDS_MAX: usize = 8;
+/// The Latin letters whose stroke or ligature Unicode does not decompose, and how people type them.
+const UNDIVIDED: [(char, &str); 9] = [
+    ('Æ', "AE"),
+    ('Ð', "D"),
+    ('Đ', "D"),
+    ('Ħ', "H"),
+    ('Ł', "L"),
+    ('Ø', "O"),
+    ('Œ', "OE"),
+    ('Ŧ', "T"),
+    ('Þ', "TH"),
+];
 
 /// One of the paginated tables on the status page.
 #[derive(Clone, Copy)]
@@ -165,5 +177,8 @@ pub(super) fn folded(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_uppercase();
     }
-    text.nfkd().filter(|it| !is_combining_mark(*it)).flat_map(char::to_uppercase).collect()
+    let upper = text.nfkd().filter(|it| !is_combining_mark(*it)).flat_map(char::to_uppercase);
+    UNDIVIDED
+        .iter()
+        .fold(upper.collect(), |text: String, (letter, plain)| text.replace(*letter, plain))
 }

@@ -3,6 +3,7 @@
 use holdfast_machine::{Fault, State, grouped};
 use holdfast_proto::v1::NamespaceUsage;
 use holdfast_report::namespaces::{kinds, withheld_note};
+use holdfast_report::remedy;
 use holdfast_report::words::size;
 
 use super::query::ROWS_MAX;
@@ -12,8 +13,8 @@ pub(super) struct Sizes {
     /// The largest first.
     pub(super) rows: Vec<SizeRow>,
     pub(super) has_more: bool,
-    /// One sentence for each namespace with withheld locks.
-    pub(super) withheld: Vec<String>,
+    /// One sentence for each namespace with withheld locks, and its remedy.
+    pub(super) withheld: Vec<(String, String)>,
 }
 
 pub(super) struct SizeRow {
@@ -30,9 +31,17 @@ impl Sizes {
         Ok(Sizes {
             rows: largest.iter().take(ROWS_MAX).map(SizeRow::new).collect(),
             has_more: largest.len() > ROWS_MAX,
-            withheld: withholding.iter().take(ROWS_MAX).filter_map(withheld_note).collect(),
+            withheld: withholding.iter().take(ROWS_MAX).filter_map(withheld).collect(),
         })
     }
+}
+
+fn withheld(namespace: &NamespaceUsage) -> Option<(String, String)> {
+    let help = "if it has ended, run holdfast lock release --withheld";
+    Some((
+        withheld_note(namespace)?,
+        remedy::in_namespace(help, remedy::unless_default(&namespace.name)),
+    ))
 }
 
 impl SizeRow {

@@ -8,7 +8,7 @@ use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, State, changesources, level,
     masters, sessions, values,
 };
-use holdfast_proto::peer::{Event, FailOver, event::What};
+use holdfast_proto::peer::{Event, FailOver, Unowned, event::What};
 use holdfast_proto::v1::{
     AlarmKind, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Security,
     Verdict,
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::Sight;
 use super::health::Facts;
-use super::inventory::{Inventories, PARTIES_MAX};
+use super::inventory::{Inventories, NAMED_MAX, PARTIES_MAX};
 use super::namespaces::{self, NAMESPACE_LINKS_MAX};
 use super::query::{Query, ROWS_MAX, SEARCH_WORDS_MAX};
 use super::sizes::Sizes;
@@ -210,16 +210,25 @@ fn a_claim_without_a_lease_is_marked_and_its_master_is_not_folded() {
     let lease = site.master("a");
     site.source("git", &[]);
     site.source("svn", &[lease]);
-    let find = masters::Command::FindId { namespace: site.namespace(), name: "hand".to_owned() };
+    let find = masters::Command::FindId { namespace: site.namespace(), name: "hand@m".to_owned() };
     let Reply::Masters(masters::Reply::Id(master)) = site.apply(Command::Masters(find)) else {
         panic!("no id")
     };
     let (namespace, master) = (site.namespace(), Some(master));
     let claim = changesources::Command::SetMaster { namespace, changesource: 1, master };
     site.apply(Command::ChangeSources(claim));
-    let texts = ["git hand", "no lease", "svn a", "a alive", "hand no lease", "1 inactive", "gone"];
+    let texts = [
+        "git hand@m",
+        "no lease",
+        "svn a",
+        "m no lease",
+        "a alive",
+        "hand@m no lease",
+        "1 inactive",
+        "gone",
+    ];
     let words = site.says("", &texts);
-    assert_eq!(words.matches("no lease").count(), 2, "{words}");
+    assert_eq!(words.matches("no lease").count(), 3, "{words}");
 }
 
 // guarantee: status-without-quorum
@@ -394,7 +403,8 @@ fn a_source_shows_its_standbys_and_its_last_failover() {
         from: "<i>".to_owned(),
         to: vec!["a".to_owned()],
         first_source: "svn".to_owned(),
-        first_source_id: 9,
+        sources: 1,
+
         first_revision: fence(1),
         last_revision: fence(2),
         took_ms: 1_900,
@@ -405,7 +415,7 @@ fn a_source_shows_its_standbys_and_its_last_failover() {
     site.says("", &[&format!("no standby {last} git a"), &format!("b {last} svn a"), "b Masters"]);
     assert!(site.html("").contains("mark plain\">failover<"), "a finished failover is no warning");
     for (planned, cell, line) in [
-        (true, "handover 12 s ago, from &#60;i&#62; took 1.9 s", "Handover: "),
+        (true, "handover 12 s ago, from &#60;i&#62; after 1.9 s without an owner", "Handover: "),
         (
             false,
             "forced move 12 s ago, from &#60;i&#62; 1.9 s after its last renewal",
@@ -418,9 +428,56 @@ fn a_source_shows_its_standbys_and_its_last_failover() {
     }
     site.events[0].namespace = "other".to_owned();
     assert!(!site.says("", &[]).contains("Last change of owner"));
-    let what = Some(What::FailOver(FailOver { first_source_id: 3, ..FailOver::default() }));
-    site.events.push(Event { at_unix_ms: NOW_MS - 9000, namespace: site.namespace(), what });
-    assert_eq!(site.says("", &["svn a", "ago, from"]).matches("ago, from").count(), 1);
+}
+
+#[test]
+fn events_say_only_what_happened() {
+    let mut site = Site::new();
+    let lease = site.master("z");
+    site.source("git", &[lease]);
+    let (from, to, first_source) = ("x".to_owned(), vec!["y".to_owned()], "git".to_owned());
+    let moved = FailOver { from, to, first_source, sources: 1, ..FailOver::default() };
+    let unowned =
+        Unowned { from: "y".to_owned(), sources: 1, first_source: "git".to_owned(), revision: 1 };
+    let all = [
+        What::Unowned(unowned),
+        What::FailOver(FailOver { planned: true, ..moved.clone() }),
+        What::FailOver(FailOver { repeats: 3, ..moved }),
+    ];
+    let event = |what| Event {
+        at_unix_ms: NOW_MS - 9000,
+        namespace: "default".to_owned(),
+        what: Some(what),
+    };
+    site.events = all.map(event).into();
+    let texts = [
+        "y left git without a successor",
+        "Handover: git went from x to y",
+        "git went from x to y 4 times",
+    ];
+    let words = site.says("", &texts);
+    assert!(!words.contains("Last change of owner") && !words.contains("y in 0"), "{words}");
+}
+
+#[test]
+fn remedies_name_their_namespace() {
+    let mut site = Site::new();
+    site.source("svn", &[]);
+    site.says("", &["holdfast changesource remove NAME"]);
+    site.namespace = "ci".to_owned();
+    site.source("svn", &[]);
+    site.says("namespace=ci", &["holdfast changesource remove --namespace ci NAME"]);
+}
+
+#[test]
+fn an_upgrade_waits_for_a_node_that_is_down() {
+    let mut site = Site::new();
+    for report in site.facts.health.members.iter_mut().flat_map(|it| &mut it.report) {
+        (report.cluster_level, report.supported_level, report.upgrade_pending) = (7, 8, true);
+    }
+    site.silence(3, Verdict::Degraded);
+    let waits = "feature level 7; level 8 waits for n3";
+    site.says("", &["members replace n3. That ends the way back", waits, "Nodes At", waits]);
 }
 
 #[test]
@@ -464,7 +521,8 @@ fn names_stay_text_wherever_they_appear() {
         &json!({ "schedulers": [name], "takeover": takeover }),
     );
     site.store(POLL_CLASS, name, "poll", &json!({ "master": name, "overdue_since": 1 }));
-    let (from, to, first_source) = (name.to_owned(), vec![name.to_owned()], name.to_owned());
+    let (from, to, first_source) =
+        (name.to_owned(), vec![name.to_owned(), "b".to_owned()], name.to_owned());
     let moved = FailOver { from, to, first_source, sources: 1, ..FailOver::default() };
     let (namespace, what) = (name.to_owned(), Some(What::FailOver(moved)));
     site.events.push(Event { at_unix_ms: 1, namespace, what });
@@ -505,7 +563,11 @@ fn a_long_queue_is_counted_and_still_searched() {
     (0..=PARTIES_MAX).for_each(|nth| site.ask_for_lock("busy", &format!("job-{nth}")));
     assert!(!site.says("", &["busy", "job-5", "a-quiet-one"]).contains("and 1 more"));
     site.ask_for_lock("busy", "hidden");
-    assert!(!site.says("q=hidden", &["busy", "job-5", "and 1 more"]).contains("a-quiet-one"));
+    assert!(
+        !site.says("q=hidden", &["busy", "job-5", "and 1 more hidden"]).contains("a-quiet-one")
+    );
+    (PARTIES_MAX + 1..=NAMED_MAX).for_each(|_| site.ask_for_lock("busy", "late"));
+    site.says("", &["and 96 more hidden", "late", "and 1 more"]);
 }
 
 #[test]
@@ -595,6 +657,7 @@ fn machines_are_shown_with_their_drains_and_link_to_just_their_sources() {
         site.source(source, &[lease]);
     }
     site.master("mail@m1");
+    site.master("mail@m2");
     let name = "app@<i>".to_owned();
     site.apply(Command::Masters(masters::Command::FindId { namespace: site.namespace(), name }));
     site.says("", &["No alarms", "m1 alive"]);
@@ -602,7 +665,7 @@ fn machines_are_shown_with_their_drains_and_link_to_just_their_sources() {
     let texts = [
         "warning 1 machine drained: m1",
         "spread --resume MACHINE",
-        "&#60;i&#62; down 0 nothing m1 drained 2 1 change source m10 alive 2 2 change sources",
+        "&#60;i&#62; down 0 nothing m1 drained 2 1 change source m2 alive 1 nothing m10 alive 2 2 change sources",
     ];
     site.says("", &texts);
     assert!(site.html("").contains(r#"href="?namespace=default&#38;machine=m1#sources""#));
@@ -623,6 +686,9 @@ fn a_search_ignores_accents_in_names_and_in_its_words() {
         assert!(!words.contains("other-"), "{words}");
     }
     site.says("q=STRASSE", &["other-straße"]);
+    let standby = site.master("Søren");
+    site.source("Łódź", &[lease, standby]);
+    site.says("q=lodz+soren", &["Łódź"]);
 }
 
 #[test]
@@ -659,6 +725,18 @@ fn a_slow_link_is_named_and_its_node_not_given_up() {
         "n1 may only be cut off: check the network to n2 and n3",
     ];
     assert!(!site.says("", &texts).contains("bring back"));
+}
+
+#[test]
+fn a_node_whose_calls_have_just_begun_to_time_out_may_be_only_slow() {
+    let mut site = Site::new();
+    site.silence(3, Verdict::Degraded);
+    let reports = site.facts.health.members.iter_mut().flat_map(|it| &mut it.report);
+    reports.flat_map(|it| &mut it.links).for_each(|link| link.timed_out = link.failing);
+    site.says("", &["start n3"]);
+    site.facts.health.members[2].silent_ms = 14_000;
+    let words = site.says("", &["n3 may be down, or only slow"]);
+    assert!(!words.contains("start n3") && !words.contains("replace"), "{words}");
 }
 
 #[test]

@@ -157,7 +157,8 @@ mod tests {
 
     async fn length(body: Body, time: Duration) -> std::result::Result<usize, String> {
         let budget = Budget::new(None);
-        let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain, None);
+        let link =
+            Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain, Default::default());
         let read = Incoming::new(body, link, runtime::now() + time)
             .read(&HeaderMap::new(), VALUE, &budget)
             .await;

@@ -14,6 +14,7 @@ use tonic_types::StatusExt as _;
 
 use super::answer;
 use crate::api::status::cause_of;
+use crate::monitoring::load::Tally;
 use crate::request::counters::Counters;
 use crate::web::guard::Refused;
 
@@ -118,9 +119,13 @@ impl Error {
         self
     }
 
-    pub(super) fn count(&self, counters: &Counters) {
+    pub(super) fn count(&self, counters: &Counters, tally: &Tally) {
         if let Some(label) = self.0.label {
             counters.refused(label.as_str_name());
+        }
+        // An absent value and a failed condition are answers.
+        if !matches!(self.0.status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED) {
+            tally.refused();
         }
     }
 

@@ -16,6 +16,7 @@ use holdfast_machine::limits::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use holdfast_machine::locks::{self, Held, Party, Requester, Slots, Want};
 use holdfast_proto::v1::Reason;
 use holdfast_report::namespaces::withheld_why;
+use holdfast_report::remedy;
 use holdfast_report::schema::{self, number};
 use serde_json::{Value, json};
 
@@ -207,7 +208,10 @@ impl Target {
                     left_ms => conflict(
                         names,
                         format!("lock {name} is withheld {}", withheld_why(left_ms)),
-                        "if that holder has ended, run holdfast lock release --withheld in this namespace",
+                        &remedy::in_namespace(
+                            "if that holder has ended, run holdfast lock release --withheld",
+                            remedy::unless_default(&self.namespace),
+                        ),
                     ),
                 }
             }

@@ -147,6 +147,7 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     let allowed = [
         "Status",
         "GetHealth",
+        "GetLoad",
         "ListMembers",
         "ListNamespaces",
         "GetLastBackup",

@@ -33,6 +33,8 @@ const STRANGER_MAX: Duration = Duration::from_secs(10);
 /// One connection. Each of its requests has an `Arc<Link>` in its extensions.
 pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
+    /// The caller's name on a plain cluster: its local user if that is known, and else its address without the port.
+    pub(crate) who: String,
     pub(crate) proof: Proof,
     /// Set if the node checked its callers' users when it accepted the connection, and does not serve this one.
     pub(crate) foreign_user: Option<Unadmitted>,
@@ -48,6 +50,13 @@ pub(crate) struct Link {
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
     task: AtomicWaker,
+}
+
+/// What the node knows of the local user at the other end of a connection.
+#[derive(Default)]
+pub(crate) struct User {
+    pub(crate) name: Option<String>,
+    pub(crate) foreign: Option<Unadmitted>,
 }
 
 /// What the TLS handshake proved about the caller.
@@ -144,19 +153,15 @@ impl Links {
         Links { open: Arc::default(), budget: budget.clone() }
     }
 
-    pub(crate) fn open(
-        &self,
-        remote: SocketAddr,
-        proof: Proof,
-        foreign_user: Option<Unadmitted>,
-    ) -> Arc<Link> {
+    pub(crate) fn open(&self, remote: SocketAddr, proof: Proof, user: User) -> Arc<Link> {
         let (calls, heads) = (calls::Calls::new(&self.budget), heads::Heads::new(&self.budget));
         let ((until, passes, is_cut, task), since) = (Default::default(), runtime::now());
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let link = Arc::new(Link {
             remote,
+            who: user.name.map_or_else(|| remote.ip().to_string(), |name| format!("user {name}")),
             proof,
-            foreign_user,
+            foreign_user: user.foreign,
             calls,
             heads,
             watches,

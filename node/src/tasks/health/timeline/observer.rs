@@ -66,6 +66,9 @@ impl Observer {
         let event =
             |what| Event { at_unix_ms: sight.unix_ms, what: Some(what), ..Event::default() };
         events.merge(news.map(event).collect());
+        if sight.leader == Some(sight.own) && sight.is_ready {
+            events.note_unowned(sight.unix_ms);
+        }
         for member in sight.health.members.iter().filter(|member| member.node_id != sight.own) {
             self.presence(sight, member, events);
         }

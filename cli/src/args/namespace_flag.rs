@@ -1,20 +1,25 @@
-//! Refuses an empty namespace, as an unset shell variable gives, in the commands that would use it.
+//! Refuses an empty namespace, as an unset shell variable gives, in the commands that would use it. Passes a
+//! namespace from the command line on to the remedies that the command prints.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use super::Command;
 use crate::commands::clients::{ClientsVerb, RoleName};
-use crate::output::{Code, Failure, Outcome};
+use crate::output::{Code, Failure, Outcome, remedy};
 
 pub(super) fn check(command: &Command, matches: &ArgMatches) -> Outcome<()> {
     let (what, remedy) = if !uses_namespace(command) {
         return Ok(());
-    } else if is_empty_in(ValueSource::CommandLine, matches) {
+    } else if given_in(ValueSource::CommandLine, matches) == Some("") {
         ("--namespace", "leave out")
-    } else if is_empty_in(ValueSource::EnvVariable, matches) {
+    } else if given_in(ValueSource::EnvVariable, matches) == Some("") {
         ("HOLDFAST_NAMESPACE", "unset")
     } else {
+        let usual = std::env::var("HOLDFAST_NAMESPACE").unwrap_or_else(|_| "default".to_owned());
+        if let Some(given) = given_in(ValueSource::CommandLine, matches).filter(|it| *it != usual) {
+            remedy::name_namespace(given);
+        }
         return Ok(());
     };
     Err(Failure::new(Code::Usage, format!("{what} is empty"))
@@ -32,9 +37,8 @@ fn uses_namespace(command: &Command) -> bool {
     )
 }
 
-fn is_empty_in(source: ValueSource, matches: &ArgMatches) -> bool {
-    let is_empty =
-        matches!(matches.try_get_one::<String>("namespace"), Ok(Some(it)) if it.is_empty());
-    (is_empty && matches.value_source("namespace") == Some(source))
-        || matches.subcommand().is_some_and(|(_, inner)| is_empty_in(source, inner))
+fn given_in(source: ValueSource, matches: &ArgMatches) -> Option<&str> {
+    let own = matches.try_get_one::<String>("namespace").ok().flatten();
+    let own = own.filter(|_| matches.value_source("namespace") == Some(source));
+    own.map(String::as_str).or_else(|| given_in(source, matches.subcommand()?.1))
 }
