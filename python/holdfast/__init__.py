@@ -5,8 +5,8 @@ Importing the package and creating a client connect to nothing; the first call d
 
 from __future__ import annotations
 
-from holdfast import _pickled_names  # noqa: F401
 from holdfast._engine.scope import unfenced
+from holdfast._facade import pickled_names as _pickled_names  # noqa: F401
 from holdfast.client import Client
 from holdfast.errors import (
     AccessDenied,

@@ -25,6 +25,7 @@ from holdfast import (
     watch,
 )
 from holdfast._engine import scope, task
+from holdfast._engine.json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._engine.task import wait
 from holdfast._facade import event_loop, waking
 from holdfast._facade import json_object as _json_object
@@ -53,7 +54,6 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background
 from holdfast._standby import standby as _standby

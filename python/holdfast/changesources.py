@@ -14,16 +14,16 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Callable, TypeVar, Union
 
 from holdfast._engine import arguments
-from holdfast._pasted import trimmed
+from holdfast._engine.pasted import trimmed
 from holdfast._wire import calls, changesources_pb2, common_pb2
 from holdfast.errors import AlreadyClaimed, Claimant, Header, Reason, StaleFence
 from holdfast.masters import malformed
 
 if TYPE_CHECKING:
-    from holdfast._call import Call, Req
     from holdfast._engine.context import Context
     from holdfast._engine.runtime import Runtime
     from holdfast._lease.claims import Claims
+    from holdfast._wire.call import Call, Req
 
 Answer = TypeVar(
     "Answer",

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, overload
 
 from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import green, loop, scope, task, waiting
+from holdfast._engine.json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._facade import json_object as _json_object
 from holdfast._facade.flavour import (
     CLOSE_SECONDS,
@@ -33,7 +34,6 @@ from holdfast._facade.flavour import (
     wrapping,
 )
 from holdfast._facade.mirror import MirrorFacade
-from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background, uwsgi
 from holdfast._standby import standby as _standby

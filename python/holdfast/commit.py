@@ -8,8 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
-from holdfast import _json_text, _values
-from holdfast._engine import arguments
+from holdfast._engine import arguments, json_text, value_checks
 from holdfast._wire import state_pb2
 from holdfast.errors import LimitReached, Reason
 
@@ -58,7 +57,7 @@ class Step:
             TypeError: the value cannot be written as JSON.
             BadRequest: the value is longer than 1 MiB, or ``expire`` is out of bounds.
         """
-        return cls.put_bytes(object_name, key, _json_text.encode(key, value), expire=expire)
+        return cls.put_bytes(object_name, key, json_text.encode(key, value), expire=expire)
 
     @classmethod
     def put_bytes(
@@ -72,10 +71,10 @@ class Step:
         """As :meth:`put`, but writes the bytes as they are."""
         if not isinstance(value, bytes):
             raise arguments.wrong("the value", value, "bytes")
-        _values.check_size(value)
+        value_checks.check_size(value)
         if expire == "keep":
             return cls(object_name, key, put_keeping_lifetime=value)
-        return cls(object_name, key, put=value, expire_ms=_values.replacing_ms(expire))
+        return cls(object_name, key, put=value, expire_ms=value_checks.replacing_ms(expire))
 
     @classmethod
     def add(
@@ -90,8 +89,8 @@ class Step:
             BadRequest: ``number`` has more than 64 bits, or ``expire`` is out of bounds.
         """
         arguments.check("number", number, "int")
-        _values.check_addend(number)
-        return cls(object_name, key, add=number, expire_ms=_values.expire_ms(expire))
+        value_checks.check_addend(number)
+        return cls(object_name, key, add=number, expire_ms=value_checks.expire_ms(expire))
 
     @classmethod
     def delete(cls, object_name: tuple[str, str], key: str) -> Step:

@@ -27,7 +27,7 @@ from urllib.parse import quote
 
 from holdfast._engine import arguments, clock, paging, task
 from holdfast._engine.errand import Errand
-from holdfast._pasted import trimmed
+from holdfast._engine.pasted import trimmed
 from holdfast._wire import calls, state_pb2
 from holdfast.errors import BadRequest, Compacted, OtherCluster, Reason, Refused, Unavailable
 from holdfast.watch import ObjectCreated, StateDeleted, StateFilter, StatePut, Watch

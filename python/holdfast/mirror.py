@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from holdfast._json_text import decode
+from holdfast._engine.json_text import decode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

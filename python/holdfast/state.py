@@ -12,8 +12,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from holdfast import _values, commit, exclusive, transfer
-from holdfast._engine import arguments, fences, jitter, level, paging, task
+from holdfast import commit, exclusive, transfer
+from holdfast._engine import arguments, fences, jitter, level, paging, task, value_checks
 from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.errors import Applied, Header, NotApplied, NotFound, OutcomeUnknown, Reason, Refused
 from holdfast.follow import Follower
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Sequence
     from typing import Callable
 
-    from holdfast._call import Call, Req, Res
     from holdfast._engine.context import Context
     from holdfast._engine.fences import Explicit
+    from holdfast._wire.call import Call, Req, Res
     from holdfast.changesources import AnyFence
     from holdfast.commit import Committed, Step
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
-VALUE_BYTES_MAX = _values.VALUE_BYTES_MAX
+VALUE_BYTES_MAX = value_checks.VALUE_BYTES_MAX
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
 """Retries without a pause. The leader reserves the next turn at a value for a caller that lost a
@@ -244,7 +244,9 @@ class State:
             raise NotFound(Reason.UNKNOWN_OBJECT, message, fields, Header.of(got.header))
         if not got.found:
             return None
-        return _values.with_remaining(Value(got.value, got.mod_revision, got.header.revision), got)
+        return value_checks.with_remaining(
+            Value(got.value, got.mod_revision, got.header.revision), got
+        )
 
     async def get_many(self, object_id: int, names: Sequence[str]) -> list[StateItem]:
         """Returns several values of one object at one revision.
@@ -292,14 +294,14 @@ class State:
             BadRequest: the value or the name is too long, or ``expire`` is out of bounds.
             StaleFence: the claim has ended.
         """
-        _values.check_size(value)
+        value_checks.check_size(value)
         request = state_pb2.SetStateRequest(
             namespace=self._context.namespace,
             object_id=object_id,
             name=name,
             value=value,
             if_revision=if_revision,
-            expire_ms=_values.replacing_ms(expire),
+            expire_ms=value_checks.replacing_ms(expire),
             keep_lifetime=self._keeps_lifetime or expire == "keep",
         )
         done = await self._write(calls.SET_STATE, request, fence)
@@ -344,7 +346,7 @@ class State:
         Raises:
             CreationLost: the token has lost the right, and no value exists.
         """
-        _values.check_size(value)
+        value_checks.check_size(value)
         lost_to = None
         while True:
             request = state_pb2.CreateStateRequest(
@@ -353,7 +355,7 @@ class State:
                 name=name,
                 value=value,
                 token=token,
-                expire_ms=_values.expire_ms(expire),
+                expire_ms=value_checks.expire_ms(expire),
             )
             done = await self._write(calls.CREATE_STATE, request, fence)
             if done.header.level >= level.GONE_WINNERS:
@@ -381,7 +383,7 @@ class State:
         the same time, all get the value that was written first. ``expire`` and the errors are as
         for :meth:`create`; it also raises those of ``create``.
         """
-        _values.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
+        value_checks.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
         found = await self.get(object_id, name)
         if found is not None:
             return Created(False, found.value, found.mod_revision, found.revision)
@@ -424,7 +426,7 @@ class State:
         context = self._context.here()
         key = exclusive.Key(context, object_id, name)
         seconds = arguments.seconds("wait", wait)
-        _values.expire_ms(expire)  # A bad lifetime is refused before `create` runs.
+        value_checks.expire_ms(expire)  # A bad lifetime is refused before `create` runs.
         tenure = await context.until_end(lambda: exclusive.wait_for_right(key, ttl, seconds))
         if isinstance(tenure, exclusive.Found):
             return Created(False, tenure.value, tenure.mod_revision, tenure.revision)
@@ -460,7 +462,7 @@ class State:
         Raises:
             NotApplied: other writes kept coming in between until the deadline.
         """
-        _values.expire_ms(expire)  # A bad lifetime is refused before `change` runs.
+        value_checks.expire_ms(expire)  # A bad lifetime is refused before `change` runs.
         deadline, context = self._context.deadline(), self._context.here()
         found = await State(context).get(object_id, name)
         value, mod_revision = (None, 0) if found is None else (found.value, found.mod_revision)
@@ -502,7 +504,7 @@ class State:
             BadRequest: ``number`` has more than 64 bits.
             StaleFence: the claim in the fence has ended.
         """
-        _values.check_addend(number)
+        value_checks.check_addend(number)
         return (await self._edit(object_id, name, expire, fence, add=number)).sum
 
     async def append(
@@ -526,7 +528,7 @@ class State:
             NotFound: the object does not exist.
             StaleFence: the claim in the fence has ended.
         """
-        _values.check_size(value)
+        value_checks.check_size(value)
         return (await self._edit(object_id, name, expire, fence, append=value)).length
 
     async def delete(
@@ -569,7 +571,7 @@ class State:
             NotFound: the object does not exist.
             StaleFence: the claim or the lock has ended.
         """
-        _values.check_prefix(prefix)
+        value_checks.check_prefix(prefix)
         view, deleted, up_to_revision, after_name = self, 0, 0, ""
         while True:
             request = state_pb2.DeleteStatePrefixRequest(
@@ -731,7 +733,7 @@ class State:
             name=name,
             add=add,
             append=append,
-            expire_ms=_values.expire_ms(expire),
+            expire_ms=value_checks.expire_ms(expire),
         )
         return await self._write(calls.EDIT_STATE, request, fence)
 
@@ -762,4 +764,4 @@ def _objects(rows: Sequence[state_pb2.ObjectItem]) -> list[Object]:
 
 def _item(row: state_pb2.StateItem) -> StateItem:
     item = StateItem(row.name, row.value, row.mod_revision)
-    return _values.with_remaining(item, row) if row.remaining_ms else item
+    return value_checks.with_remaining(item, row) if row.remaining_ms else item

@@ -33,6 +33,7 @@ from holdfast import (
     watch,
 )
 from holdfast._engine import scope, task
+from holdfast._engine.json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._engine.task import wait
 from holdfast._facade import json_object as _json_object
 from holdfast._facade.awaiting import (
@@ -59,7 +60,6 @@ from holdfast._facade.flavour import (
     wrapped,
     wrapping,
 )
-from holdfast._json_text import NO_DEFAULT, decode, decoding, encode
 from holdfast._lease import named_lock as _named_lock
 from holdfast._standby import background
 from holdfast._standby import standby as _standby

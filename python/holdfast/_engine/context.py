@@ -13,9 +13,9 @@ from holdfast.errors import Unavailable
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Sequence
 
-    from holdfast._call import Call, Req, Res
     from holdfast._engine.engine import Engine
     from holdfast._engine.task import Make
+    from holdfast._wire.call import Call, Req, Res
 
 T = TypeVar("T")
 

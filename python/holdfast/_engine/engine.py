@@ -15,7 +15,6 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast._call import Req, Res
 from holdfast._engine import arguments, grants, lapses, task
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.pending import Pending
@@ -23,6 +22,7 @@ from holdfast._engine.promise import FullPromise
 from holdfast._engine.runtime import Runtime
 from holdfast._engine.stream import Exchange, Stream
 from holdfast._wire import calls
+from holdfast._wire.call import Req, Res
 from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast.errors import HoldfastError, OtherCluster
 
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from concurrent.futures import Future
 
-    from holdfast._call import Call, ExchangeCall, StreamCall
     from holdfast._engine.ending import End
+    from holdfast._wire.call import Call, ExchangeCall, StreamCall
 
 __all__ = ["Engine", "Exchange", "Pending", "Stream"]
 

@@ -19,8 +19,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Union, cast
 
-from holdfast._call import Req
 from holdfast._engine.grants import WAY_OUT, Held
+from holdfast._wire.call import Req
 from holdfast._wire.common_pb2 import Fence
 from holdfast._wire.state_pb2 import CommitStateRequest
 from holdfast._wire.stm_pb2 import CommitRequest

@@ -17,7 +17,7 @@ from holdfast._wire import calls
 from holdfast.errors import Header, Reason, Refused
 
 if TYPE_CHECKING:
-    from holdfast._call import Call
+    from holdfast._wire.call import Call
     from holdfast._wire.common_pb2 import ResponseHeader
 
 KNOWN = 8

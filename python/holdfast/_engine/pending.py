@@ -15,20 +15,20 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, Generic
 
-from holdfast._call import Req, Res
 from holdfast._engine import answer, attempts, task
 from holdfast._engine.attempts import Run
 from holdfast._engine.deadline import Deadline
 from holdfast._engine.plans import Write
+from holdfast._wire.call import Req, Res
 from holdfast.errors import Applied, HoldfastError, OutcomeUnknown, Reason, Refused, SessionExpired
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast._call import Call
     from holdfast._engine.fences import Fenced
     from holdfast._engine.runtime import Runtime
     from holdfast._engine.session import Seq
+    from holdfast._wire.call import Call
 
 
 class Pending(Generic[Req, Res]):

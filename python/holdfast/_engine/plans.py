@@ -5,19 +5,19 @@ from __future__ import annotations
 import abc
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from holdfast._call import Res
 from holdfast._engine import level, rpc
 from holdfast._engine.hedge import Kind
+from holdfast._wire.call import Res
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from google.protobuf.message import Message
 
-    from holdfast._call import Call, Req, StreamCall
     from holdfast._engine.endpoint import Link
     from holdfast._engine.level import Levels
     from holdfast._engine.session import Seq
+    from holdfast._wire.call import Call, Req, StreamCall
     from holdfast._wire.common_pb2 import ResponseHeader
 
 R = TypeVar("R")

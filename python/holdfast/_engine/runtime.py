@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast._call import Res
 from holdfast._engine import attempts, clock, fences, lapses, level, loop, rpc, stray, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Run
@@ -22,6 +21,7 @@ from holdfast._engine.session import Sessions, before_sending
 from holdfast._engine.stray import STRAY_OR_BLANK
 from holdfast._engine.stream import Exchange, Stream
 from holdfast._wire import calls
+from holdfast._wire.call import Res
 from holdfast._wire.cluster_pb2 import ListMembersRequest, ListNamespacesRequest
 from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import (
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._call import Call, ExchangeCall, Req, StreamCall
     from holdfast._engine.deadline import Deadline
     from holdfast._engine.endpoint import Link
     from holdfast._engine.grants import Grant
     from holdfast._engine.session import Seq
+    from holdfast._wire.call import Call, ExchangeCall, Req, StreamCall
     from holdfast._wire.common_pb2 import ResponseHeader
 
 R = TypeVar("R")

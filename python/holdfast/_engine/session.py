@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._call import Call, Req, Res
+    from holdfast._wire.call import Call, Req, Res
 
     class Reader(Protocol):
         """Makes calls that are safe to repeat."""

@@ -10,18 +10,18 @@ import os
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Generic
 
-from holdfast._call import Req, Res
 from holdfast._engine import answer, rpc, task
 from holdfast._engine.answer import Answer, Fate
 from holdfast._engine.task import wait
+from holdfast._wire.call import Req, Res
 from holdfast.errors import Attempt, HoldfastError, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from holdfast._call import ExchangeCall, StreamCall
     from holdfast._engine.endpoint import Link
     from holdfast._engine.runtime import Runtime
+    from holdfast._wire.call import ExchangeCall, StreamCall
 
 SILENCE_SECONDS = 30.0
 """Silence after which a stream counts as broken."""

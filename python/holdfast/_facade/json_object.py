@@ -12,9 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
-from holdfast import _values
-from holdfast._engine import arguments
-from holdfast._json_text import decode
+from holdfast._engine import arguments, value_checks
+from holdfast._engine.json_text import decode
 from holdfast.errors import Applied, Reason, Refused
 from holdfast.state import JsonItem
 
@@ -68,7 +67,7 @@ class NamedObject:
             done = await view.set(id_, key, value, expire=expire)
             return value if done.written else done.value
 
-        _values.replacing_ms(expire)  # A bad lifetime creates no object.
+        value_checks.replacing_ms(expire)  # A bad lifetime creates no object.
         return await self._call(key, set_, creates=True)
 
     async def create(self, key: str, value: bytes, expire: float | None) -> bool:
@@ -80,7 +79,7 @@ class NamedObject:
     async def atomic_create(
         self, key: str, create: Callable[[], Awaitable[bytes]], expire: float | None
     ) -> bytes | None:
-        _values.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
+        value_checks.expire_ms(expire)  # A bad lifetime is refused even while the key has a value.
         found = await self.get(key)
         if found is not None:
             return found
@@ -144,7 +143,7 @@ class NamedObject:
         Raises:
             BadRequest: the prefix is empty or too long.
         """
-        _values.check_prefix(prefix)
+        value_checks.check_prefix(prefix)
         deleting = self._call(
             prefix, lambda view, id_: view.delete_prefix(id_, prefix), creates=False
         )
@@ -154,7 +153,7 @@ class NamedObject:
         self, key: str, operation: Callable[[State, int], Awaitable[T]], expire: float | None
     ) -> T:
         """The result of a write that creates its object, unless its lifetime is bad."""
-        _values.expire_ms(expire)
+        value_checks.expire_ms(expire)
         return cast("T", await self._call(key, operation, creates=True))
 
     async def _call(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from holdfast._engine import arguments, boottime, loop, task, waiting
 from holdfast._engine.context import Context
-from holdfast._json_text import NO_DEFAULT, decode
+from holdfast._engine.json_text import NO_DEFAULT, decode
 from holdfast._mirror.copy import Copy
 from holdfast._mirror.keeper import Keeper, Subject
 from holdfast.errors import BadRequest, Reason, Unavailable

@@ -40,8 +40,8 @@ from holdfast.held_claim import HeldClaim
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Iterator
 
-    from holdfast._call import Call, Req
     from holdfast._engine.context import Context
+    from holdfast._wire.call import Call, Req
     from holdfast.lease import LeaseHolder
 
 log = logging.getLogger("holdfast")

@@ -20,8 +20,8 @@ from holdfast.errors import OutcomeUnknown
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from holdfast._call import Call, Req
     from holdfast._engine.context import Context
+    from holdfast._wire.call import Call, Req
     from holdfast.changesources import Answer
 
 Undone = tuple[Literal["token", "place"], int]

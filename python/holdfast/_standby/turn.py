@@ -33,7 +33,7 @@ from holdfast.state import State
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from holdfast._call import Call, Req, Res
+    from holdfast._wire.call import Call, Req, Res
     from holdfast.held_claim import HeldClaim
     from holdfast.lease import LeaseHolder
 

@@ -26,15 +26,16 @@ from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 from holdfast._wire import health_pb2 as holdfast_dot_v1_dot_health__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/cluster.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\x1a\x18holdfast/v1/health.proto\"%\n\x12OpenSessionRequest\x12\x0f\n\x07idle_ms\x18\x01 \x01(\x04\"g\n\x13OpenSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12\x0f\n\x07idle_ms\x18\x03 \x01(\x04\"@\n\x12KeepSessionRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\"B\n\x13KeepSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\")\n\x13\x43loseSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\"C\n\x14\x43loseSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"}\n\x15ListNamespacesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x12\n\nafter_name\x18\x02 \x01(\t\x12\x15\n\ronly_withheld\x18\x03 \x01(\x08\x12\x11\n\tonly_name\x18\x04 \x01(\t\"\x84\x01\n\x16ListNamespacesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12/\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1b.holdfast.v1.NamespaceUsage\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\x8b\x03\n\x0eNamespaceUsage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12$\n\x07objects\x18\x03 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12#\n\x06values\x18\x04 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12&\n\tvariables\x18\x05 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12+\n\x0estored_objects\x18\x06 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12$\n\x07masters\x18\x07 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12*\n\rchangesources\x18\x08 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12\"\n\x05locks\x18\t \x01(\x0b\x32\x13.holdfast.v1.Amount\x12,\n\x08withheld\x18\n \x01(\x0b\x32\x1a.holdfast.v1.WithheldLocks\x12\x18\n\x10is_being_removed\x18\x0b \x01(\x08\"&\n\x06\x41mount\x12\r\n\x05\x63ount\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\"H\n\rWithheldLocks\x12\r\n\x05\x63ount\x18\x01 \x01(\x04\x12\x12\n\nfirst_name\x18\x02 \x01(\t\x12\x14\n\x0cremaining_ms\x18\x03 \x01(\x04\"\x0f\n\rStatusRequest\"\xaa\x04\n\x0eStatusResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x1f\n\x04role\x18\x02 \x01(\x0e\x32\x11.holdfast.v1.Role\x12\r\n\x05ready\x18\x03 \x01(\x08\x12\x16\n\x0elast_log_index\x18\x04 \x01(\x04\x12\x15\n\rapplied_index\x18\x05 \x01(\x04\x12\x14\n\x0cpurged_index\x18\x06 \x01(\x04\x12\x10\n\x08\x63lock_ms\x18\x07 \x01(\x04\x12$\n\x07members\x18\x08 \x03(\x0b\x32\x13.holdfast.v1.Member\x12\x0e\n\x06\x61larms\x18\t \x03(\t\x12\x15\n\rchangesources\x18\n \x01(\r\x12\x1b\n\x13\x63hangesources_owned\x18\x0b \x01(\r\x12\x15\n\rmasters_alive\x18\x0c \x01(\r\x12\x0f\n\x07version\x18\r \x01(\t\x12\x14\n\x0cstate_digest\x18\x0e \x01(\x0c\x12\x1c\n\x14leader_since_unix_ms\x18\x0f \x01(\x04\x12\x11\n\tlog_syncs\x18\x10 \x01(\x04\x12\x13\n\x0blog_entries\x18\x11 \x01(\x04\x12\x19\n\x11requests_proposed\x18\x12 \x01(\x04\x12\x16\n\x0esnapshots_sent\x18\x13 \x01(\x04\x12\x1b\n\x13snapshots_installed\x18\x14 \x01(\x04\x12\x15\n\rprocess_syncs\x18\x15 \x01(\x04\x12\x0f\n\x07watches\x18\x16 \x01(\r\"\x12\n\x10GetHealthRequest\"l\n\x11GetHealthResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12*\n\x06health\x18\x02 \x01(\x0b\x32\x1a.holdfast.v1.ClusterHealth\"\xa5\x01\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x17\n\x0f\x63lient_endpoint\x18\x02 \x01(\t\x12\x15\n\rpeer_endpoint\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x0e\n\x06leader\x18\x05 \x01(\x08\x12\x15\n\rmatched_index\x18\x06 \x01(\x04\x12\x16\n\tsilent_ms\x18\x07 \x01(\x04H\x00\x88\x01\x01\x42\x0c\n\n_silent_ms\"<\n\x12ListMembersRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\"h\n\x13ListMembersResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x07members\x18\x02 \x03(\x0b\x32\x13.holdfast.v1.Member\"y\n\x0bJoinRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x17\n\x0f\x63lient_endpoint\x18\x03 \x01(\t\x12\x15\n\rpeer_endpoint\x18\x04 \x01(\t\x12\x14\n\x0clearner_only\x18\x05 \x01(\x08\"`\n\x0cJoinResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\x12\n\ncluster_id\x18\x03 \x01(\t\"&\n\x13RemoveMemberRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"C\n\x14RemoveMemberResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\"\n\x0fMoveLeadRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"?\n\x10MoveLeadResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader*f\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_LEADER\x10\x01\x12\x11\n\rROLE_FOLLOWER\x10\x02\x12\x12\n\x0eROLE_CANDIDATE\x10\x03\x12\x10\n\x0cROLE_LEARNER\x10\x04\x32\x99\x06\n\x07\x43luster\x12P\n\x0bOpenSession\x12\x1f.holdfast.v1.OpenSessionRequest\x1a .holdfast.v1.OpenSessionResponse\x12P\n\x0bKeepSession\x12\x1f.holdfast.v1.KeepSessionRequest\x1a .holdfast.v1.KeepSessionResponse\x12S\n\x0c\x43loseSession\x12 .holdfast.v1.CloseSessionRequest\x1a!.holdfast.v1.CloseSessionResponse\x12\x41\n\x06Status\x12\x1a.holdfast.v1.StatusRequest\x1a\x1b.holdfast.v1.StatusResponse\x12J\n\tGetHealth\x12\x1d.holdfast.v1.GetHealthRequest\x1a\x1e.holdfast.v1.GetHealthResponse\x12P\n\x0bListMembers\x12\x1f.holdfast.v1.ListMembersRequest\x1a .holdfast.v1.ListMembersResponse\x12Y\n\x0eListNamespaces\x12\".holdfast.v1.ListNamespacesRequest\x1a#.holdfast.v1.ListNamespacesResponse\x12;\n\x04Join\x12\x18.holdfast.v1.JoinRequest\x1a\x19.holdfast.v1.JoinResponse\x12S\n\x0cRemoveMember\x12 .holdfast.v1.RemoveMemberRequest\x1a!.holdfast.v1.RemoveMemberResponse\x12G\n\x08MoveLead\x12\x1c.holdfast.v1.MoveLeadRequest\x1a\x1d.holdfast.v1.MoveLeadResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/cluster.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\x1a\x18holdfast/v1/health.proto\"%\n\x12OpenSessionRequest\x12\x0f\n\x07idle_ms\x18\x01 \x01(\x04\"g\n\x13OpenSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12\x0f\n\x07idle_ms\x18\x03 \x01(\x04\"@\n\x12KeepSessionRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\"B\n\x13KeepSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\")\n\x13\x43loseSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\"C\n\x14\x43loseSessionResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\x10\n\x0eGetLoadRequest\"h\n\x0fGetLoadResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12(\n\x07\x63\x61llers\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.CallerLoad\"\x8c\x01\n\nCallerLoad\x12\x0e\n\x06\x63\x61ller\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05reads\x18\x03 \x01(\x04\x12\x0e\n\x06writes\x18\x04 \x01(\x04\x12\x16\n\x0ereceived_bytes\x18\x05 \x01(\x04\x12\x12\n\nsent_bytes\x18\x06 \x01(\x04\x12\x10\n\x08refusals\x18\x07 \x01(\x04\"}\n\x15ListNamespacesRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x12\n\nafter_name\x18\x02 \x01(\t\x12\x15\n\ronly_withheld\x18\x03 \x01(\x08\x12\x11\n\tonly_name\x18\x04 \x01(\t\"\x84\x01\n\x16ListNamespacesResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12/\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1b.holdfast.v1.NamespaceUsage\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\x8b\x03\n\x0eNamespaceUsage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12$\n\x07objects\x18\x03 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12#\n\x06values\x18\x04 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12&\n\tvariables\x18\x05 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12+\n\x0estored_objects\x18\x06 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12$\n\x07masters\x18\x07 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12*\n\rchangesources\x18\x08 \x01(\x0b\x32\x13.holdfast.v1.Amount\x12\"\n\x05locks\x18\t \x01(\x0b\x32\x13.holdfast.v1.Amount\x12,\n\x08withheld\x18\n \x01(\x0b\x32\x1a.holdfast.v1.WithheldLocks\x12\x18\n\x10is_being_removed\x18\x0b \x01(\x08\"&\n\x06\x41mount\x12\r\n\x05\x63ount\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\"H\n\rWithheldLocks\x12\r\n\x05\x63ount\x18\x01 \x01(\x04\x12\x12\n\nfirst_name\x18\x02 \x01(\t\x12\x14\n\x0cremaining_ms\x18\x03 \x01(\x04\"\x0f\n\rStatusRequest\"\xaa\x04\n\x0eStatusResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x1f\n\x04role\x18\x02 \x01(\x0e\x32\x11.holdfast.v1.Role\x12\r\n\x05ready\x18\x03 \x01(\x08\x12\x16\n\x0elast_log_index\x18\x04 \x01(\x04\x12\x15\n\rapplied_index\x18\x05 \x01(\x04\x12\x14\n\x0cpurged_index\x18\x06 \x01(\x04\x12\x10\n\x08\x63lock_ms\x18\x07 \x01(\x04\x12$\n\x07members\x18\x08 \x03(\x0b\x32\x13.holdfast.v1.Member\x12\x0e\n\x06\x61larms\x18\t \x03(\t\x12\x15\n\rchangesources\x18\n \x01(\r\x12\x1b\n\x13\x63hangesources_owned\x18\x0b \x01(\r\x12\x15\n\rmasters_alive\x18\x0c \x01(\r\x12\x0f\n\x07version\x18\r \x01(\t\x12\x14\n\x0cstate_digest\x18\x0e \x01(\x0c\x12\x1c\n\x14leader_since_unix_ms\x18\x0f \x01(\x04\x12\x11\n\tlog_syncs\x18\x10 \x01(\x04\x12\x13\n\x0blog_entries\x18\x11 \x01(\x04\x12\x19\n\x11requests_proposed\x18\x12 \x01(\x04\x12\x16\n\x0esnapshots_sent\x18\x13 \x01(\x04\x12\x1b\n\x13snapshots_installed\x18\x14 \x01(\x04\x12\x15\n\rprocess_syncs\x18\x15 \x01(\x04\x12\x0f\n\x07watches\x18\x16 \x01(\r\"\x12\n\x10GetHealthRequest\"l\n\x11GetHealthResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12*\n\x06health\x18\x02 \x01(\x0b\x32\x1a.holdfast.v1.ClusterHealth\"\xa5\x01\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x17\n\x0f\x63lient_endpoint\x18\x02 \x01(\t\x12\x15\n\rpeer_endpoint\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x0e\n\x06leader\x18\x05 \x01(\x08\x12\x15\n\rmatched_index\x18\x06 \x01(\x04\x12\x16\n\tsilent_ms\x18\x07 \x01(\x04H\x00\x88\x01\x01\x42\x0c\n\n_silent_ms\"<\n\x12ListMembersRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\"h\n\x13ListMembersResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x07members\x18\x02 \x03(\x0b\x32\x13.holdfast.v1.Member\"y\n\x0bJoinRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x17\n\x0f\x63lient_endpoint\x18\x03 \x01(\t\x12\x15\n\rpeer_endpoint\x18\x04 \x01(\t\x12\x14\n\x0clearner_only\x18\x05 \x01(\x08\"`\n\x0cJoinResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12\x12\n\ncluster_id\x18\x03 \x01(\t\"&\n\x13RemoveMemberRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"C\n\x14RemoveMemberResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\"\"\n\x0fMoveLeadRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"?\n\x10MoveLeadResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader*f\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_LEADER\x10\x01\x12\x11\n\rROLE_FOLLOWER\x10\x02\x12\x12\n\x0eROLE_CANDIDATE\x10\x03\x12\x10\n\x0cROLE_LEARNER\x10\x04\x32\xdf\x06\n\x07\x43luster\x12P\n\x0bOpenSession\x12\x1f.holdfast.v1.OpenSessionRequest\x1a .holdfast.v1.OpenSessionResponse\x12P\n\x0bKeepSession\x12\x1f.holdfast.v1.KeepSessionRequest\x1a .holdfast.v1.KeepSessionResponse\x12S\n\x0c\x43loseSession\x12 .holdfast.v1.CloseSessionRequest\x1a!.holdfast.v1.CloseSessionResponse\x12\x41\n\x06Status\x12\x1a.holdfast.v1.StatusRequest\x1a\x1b.holdfast.v1.StatusResponse\x12J\n\tGetHealth\x12\x1d.holdfast.v1.GetHealthRequest\x1a\x1e.holdfast.v1.GetHealthResponse\x12\x44\n\x07GetLoad\x12\x1b.holdfast.v1.GetLoadRequest\x1a\x1c.holdfast.v1.GetLoadResponse\x12P\n\x0bListMembers\x12\x1f.holdfast.v1.ListMembersRequest\x1a .holdfast.v1.ListMembersResponse\x12Y\n\x0eListNamespaces\x12\".holdfast.v1.ListNamespacesRequest\x1a#.holdfast.v1.ListNamespacesResponse\x12;\n\x04Join\x12\x18.holdfast.v1.JoinRequest\x1a\x19.holdfast.v1.JoinResponse\x12S\n\x0cRemoveMember\x12 .holdfast.v1.RemoveMemberRequest\x1a!.holdfast.v1.RemoveMemberResponse\x12G\n\x08MoveLead\x12\x1c.holdfast.v1.MoveLeadRequest\x1a\x1d.holdfast.v1.MoveLeadResponseB\x18Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.cluster_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
-  _globals['_ROLE']._serialized_start=2729
-  _globals['_ROLE']._serialized_end=2831
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'Z\026holdfast/v1;holdfastv1'
+  _globals['_ROLE']._serialized_start=2996
+  _globals['_ROLE']._serialized_end=3098
   _globals['_OPENSESSIONREQUEST']._serialized_start=94
   _globals['_OPENSESSIONREQUEST']._serialized_end=131
   _globals['_OPENSESSIONRESPONSE']._serialized_start=133
@@ -47,42 +48,48 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLOSESESSIONREQUEST']._serialized_end=413
   _globals['_CLOSESESSIONRESPONSE']._serialized_start=415
   _globals['_CLOSESESSIONRESPONSE']._serialized_end=482
-  _globals['_LISTNAMESPACESREQUEST']._serialized_start=484
-  _globals['_LISTNAMESPACESREQUEST']._serialized_end=609
-  _globals['_LISTNAMESPACESRESPONSE']._serialized_start=612
-  _globals['_LISTNAMESPACESRESPONSE']._serialized_end=744
-  _globals['_NAMESPACEUSAGE']._serialized_start=747
-  _globals['_NAMESPACEUSAGE']._serialized_end=1142
-  _globals['_AMOUNT']._serialized_start=1144
-  _globals['_AMOUNT']._serialized_end=1182
-  _globals['_WITHHELDLOCKS']._serialized_start=1184
-  _globals['_WITHHELDLOCKS']._serialized_end=1256
-  _globals['_STATUSREQUEST']._serialized_start=1258
-  _globals['_STATUSREQUEST']._serialized_end=1273
-  _globals['_STATUSRESPONSE']._serialized_start=1276
-  _globals['_STATUSRESPONSE']._serialized_end=1830
-  _globals['_GETHEALTHREQUEST']._serialized_start=1832
-  _globals['_GETHEALTHREQUEST']._serialized_end=1850
-  _globals['_GETHEALTHRESPONSE']._serialized_start=1852
-  _globals['_GETHEALTHRESPONSE']._serialized_end=1960
-  _globals['_MEMBER']._serialized_start=1963
-  _globals['_MEMBER']._serialized_end=2128
-  _globals['_LISTMEMBERSREQUEST']._serialized_start=2130
-  _globals['_LISTMEMBERSREQUEST']._serialized_end=2190
-  _globals['_LISTMEMBERSRESPONSE']._serialized_start=2192
-  _globals['_LISTMEMBERSRESPONSE']._serialized_end=2296
-  _globals['_JOINREQUEST']._serialized_start=2298
-  _globals['_JOINREQUEST']._serialized_end=2419
-  _globals['_JOINRESPONSE']._serialized_start=2421
-  _globals['_JOINRESPONSE']._serialized_end=2517
-  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2519
-  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2557
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=2559
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=2626
-  _globals['_MOVELEADREQUEST']._serialized_start=2628
-  _globals['_MOVELEADREQUEST']._serialized_end=2662
-  _globals['_MOVELEADRESPONSE']._serialized_start=2664
-  _globals['_MOVELEADRESPONSE']._serialized_end=2727
-  _globals['_CLUSTER']._serialized_start=2834
-  _globals['_CLUSTER']._serialized_end=3627
+  _globals['_GETLOADREQUEST']._serialized_start=484
+  _globals['_GETLOADREQUEST']._serialized_end=500
+  _globals['_GETLOADRESPONSE']._serialized_start=502
+  _globals['_GETLOADRESPONSE']._serialized_end=606
+  _globals['_CALLERLOAD']._serialized_start=609
+  _globals['_CALLERLOAD']._serialized_end=749
+  _globals['_LISTNAMESPACESREQUEST']._serialized_start=751
+  _globals['_LISTNAMESPACESREQUEST']._serialized_end=876
+  _globals['_LISTNAMESPACESRESPONSE']._serialized_start=879
+  _globals['_LISTNAMESPACESRESPONSE']._serialized_end=1011
+  _globals['_NAMESPACEUSAGE']._serialized_start=1014
+  _globals['_NAMESPACEUSAGE']._serialized_end=1409
+  _globals['_AMOUNT']._serialized_start=1411
+  _globals['_AMOUNT']._serialized_end=1449
+  _globals['_WITHHELDLOCKS']._serialized_start=1451
+  _globals['_WITHHELDLOCKS']._serialized_end=1523
+  _globals['_STATUSREQUEST']._serialized_start=1525
+  _globals['_STATUSREQUEST']._serialized_end=1540
+  _globals['_STATUSRESPONSE']._serialized_start=1543
+  _globals['_STATUSRESPONSE']._serialized_end=2097
+  _globals['_GETHEALTHREQUEST']._serialized_start=2099
+  _globals['_GETHEALTHREQUEST']._serialized_end=2117
+  _globals['_GETHEALTHRESPONSE']._serialized_start=2119
+  _globals['_GETHEALTHRESPONSE']._serialized_end=2227
+  _globals['_MEMBER']._serialized_start=2230
+  _globals['_MEMBER']._serialized_end=2395
+  _globals['_LISTMEMBERSREQUEST']._serialized_start=2397
+  _globals['_LISTMEMBERSREQUEST']._serialized_end=2457
+  _globals['_LISTMEMBERSRESPONSE']._serialized_start=2459
+  _globals['_LISTMEMBERSRESPONSE']._serialized_end=2563
+  _globals['_JOINREQUEST']._serialized_start=2565
+  _globals['_JOINREQUEST']._serialized_end=2686
+  _globals['_JOINRESPONSE']._serialized_start=2688
+  _globals['_JOINRESPONSE']._serialized_end=2784
+  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2786
+  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2824
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=2826
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=2893
+  _globals['_MOVELEADREQUEST']._serialized_start=2895
+  _globals['_MOVELEADREQUEST']._serialized_end=2929
+  _globals['_MOVELEADRESPONSE']._serialized_start=2931
+  _globals['_MOVELEADRESPONSE']._serialized_end=2994
+  _globals['_CLUSTER']._serialized_start=3101
+  _globals['_CLUSTER']._serialized_end=3964
 # @@protoc_insertion_point(module_scope)

@@ -61,6 +61,36 @@ class CloseSessionResponse(_message.Message):
     header: _common_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ...) -> None: ...
 
+class GetLoadRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetLoadResponse(_message.Message):
+    __slots__ = ("header", "callers")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    CALLERS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    callers: _containers.RepeatedCompositeFieldContainer[CallerLoad]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., callers: _Optional[_Iterable[_Union[CallerLoad, _Mapping[str, _Any]]]] = ...) -> None: ...
+
+class CallerLoad(_message.Message):
+    __slots__ = ("caller", "namespace", "reads", "writes", "received_bytes", "sent_bytes", "refusals")
+    CALLER_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SENT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REFUSALS_FIELD_NUMBER: _ClassVar[int]
+    caller: str
+    namespace: str
+    reads: int
+    writes: int
+    received_bytes: int
+    sent_bytes: int
+    refusals: int
+    def __init__(self, caller: _Optional[str] = ..., namespace: _Optional[str] = ..., reads: _Optional[int] = ..., writes: _Optional[int] = ..., received_bytes: _Optional[int] = ..., sent_bytes: _Optional[int] = ..., refusals: _Optional[int] = ...) -> None: ...
+
 class ListNamespacesRequest(_message.Message):
     __slots__ = ("read", "after_name", "only_withheld", "only_name")
     READ_FIELD_NUMBER: _ClassVar[int]

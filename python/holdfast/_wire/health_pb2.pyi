@@ -103,7 +103,7 @@ class BrokenLink(_message.Message):
     def __init__(self, from_node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending", "body_bytes", "alarm_kinds", "not_ready_kind")
+    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending", "body_bytes", "alarm_kinds", "not_ready_kind", "cluster_level", "supported_level")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -132,6 +132,8 @@ class NodeReport(_message.Message):
     BODY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ALARM_KINDS_FIELD_NUMBER: _ClassVar[int]
     NOT_READY_KIND_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_LEVEL_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     age_ms: int
     version: str
@@ -153,23 +155,27 @@ class NodeReport(_message.Message):
     body_bytes: int
     alarm_kinds: _containers.RepeatedScalarFieldContainer[AlarmKind]
     not_ready_kind: NotReadyKind
-    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ..., body_bytes: _Optional[int] = ..., alarm_kinds: _Optional[_Iterable[_Union[AlarmKind, str]]] = ..., not_ready_kind: _Optional[_Union[NotReadyKind, str]] = ...) -> None: ...
+    cluster_level: int
+    supported_level: int
+    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ..., body_bytes: _Optional[int] = ..., alarm_kinds: _Optional[_Iterable[_Union[AlarmKind, str]]] = ..., not_ready_kind: _Optional[_Union[NotReadyKind, str]] = ..., cluster_level: _Optional[int] = ..., supported_level: _Optional[int] = ...) -> None: ...
 
 class Link(_message.Message):
-    __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error", "round_trip_min_us")
+    __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error", "round_trip_min_us", "timed_out")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ROUND_TRIP_US_FIELD_NUMBER: _ClassVar[int]
     FAILING_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     ROUND_TRIP_MIN_US_FIELD_NUMBER: _ClassVar[int]
+    TIMED_OUT_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     round_trip_us: int
     failing: bool
     since_ms: int
     last_error: str
     round_trip_min_us: int
-    def __init__(self, node_id: _Optional[int] = ..., round_trip_us: _Optional[int] = ..., failing: bool = ..., since_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., round_trip_min_us: _Optional[int] = ...) -> None: ...
+    timed_out: bool
+    def __init__(self, node_id: _Optional[int] = ..., round_trip_us: _Optional[int] = ..., failing: bool = ..., since_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., round_trip_min_us: _Optional[int] = ..., timed_out: bool = ...) -> None: ...
 
 class Follower(_message.Message):
     __slots__ = ("node_id", "silent_ms", "error", "matched_index", "behind")

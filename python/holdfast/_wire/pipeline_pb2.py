@@ -24,13 +24,14 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/pipeline.proto\x12\x0bholdfast.v1\"8\n\x0f\x45xchangeRequest\x12%\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.PipedCall\"[\n\tPipedCall\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x04\x12\x0f\n\x07message\x18\x04 \x01(\x0c\x12\r\n\x05level\x18\x05 \x01(\r\"=\n\x10\x45xchangeResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.PipedAnswer\"X\n\x0bPipedAnswer\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0f\n\x07message\x18\x03 \x01(\x0c\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x05 \x01(\x0c\x32W\n\x08Pipeline\x12K\n\x08\x45xchange\x12\x1c.holdfast.v1.ExchangeRequest\x1a\x1d.holdfast.v1.ExchangeResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/pipeline.proto\x12\x0bholdfast.v1\"8\n\x0f\x45xchangeRequest\x12%\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.PipedCall\"[\n\tPipedCall\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x04\x12\x0f\n\x07message\x18\x04 \x01(\x0c\x12\r\n\x05level\x18\x05 \x01(\r\"=\n\x10\x45xchangeResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.PipedAnswer\"X\n\x0bPipedAnswer\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0f\n\x07message\x18\x03 \x01(\x0c\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x05 \x01(\x0c\x32W\n\x08Pipeline\x12K\n\x08\x45xchange\x12\x1c.holdfast.v1.ExchangeRequest\x1a\x1d.holdfast.v1.ExchangeResponse(\x01\x30\x01\x42\x18Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.pipeline_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-  DESCRIPTOR._loaded_options = None
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'Z\026holdfast/v1;holdfastv1'
   _globals['_EXCHANGEREQUEST']._serialized_start=43
   _globals['_EXCHANGEREQUEST']._serialized_end=99
   _globals['_PIPEDCALL']._serialized_start=101

@@ -25,8 +25,8 @@ from typing import Any, Callable
 
 from blake3 import blake3
 
-from holdfast._allowed import Allowed, first_refused
 from holdfast._engine import arguments
+from holdfast._engine.allowed import Allowed, first_refused
 from holdfast.errors import Applied
 from holdfast.persistence import ids
 from holdfast.persistence.backend import Absent, Backend, Filter

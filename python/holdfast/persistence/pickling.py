@@ -16,7 +16,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple
 
-from holdfast._allowed import Allowed, NotAllowedError, Unpickler
+from holdfast._engine.allowed import Allowed, NotAllowedError, Unpickler
 from holdfast.persistence.errors import DamagedObject, UntrustedObject
 from holdfast.persistence.persistable import Object
 from holdfast.persistence.record import Stored

@@ -21,8 +21,8 @@ import os
 from pathlib import Path
 from typing import NoReturn
 
-from holdfast._allowed import Allowed
 from holdfast._engine import arguments
+from holdfast._engine.allowed import Allowed
 from holdfast.persistence.errors import UntrustedObject, UnusableKey
 from holdfast.persistence.record import SIGNATURE, Record
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from holdfast._call import Call
 from holdfast._engine import clock
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, common_pb2, stm_pb2
+from holdfast._wire.call import Call
 
 from .value import from_wire
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from holdfast._allowed import Allowed
+    from holdfast._engine.allowed import Allowed
     from holdfast._engine.fences import Explicit
     from holdfast.client import Client
 

@@ -7,8 +7,8 @@ import dataclasses
 import os
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast._allowed import Allowed
 from holdfast._engine import arguments, fences
+from holdfast._engine.allowed import Allowed
 from holdfast.client import Client
 from holdfast.errors import Unavailable
 

@@ -16,7 +16,7 @@ import pickle
 from dataclasses import dataclass, field
 from typing import Any
 
-from holdfast._allowed import Allowed, NotAllowedError, Unpickler, first_refused
+from holdfast._engine.allowed import Allowed, NotAllowedError, Unpickler, first_refused
 from holdfast._wire import stm_pb2
 from holdfast.errors import HoldfastError
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from holdfast._call import Call
+    from holdfast._wire.call import Call
     from holdfast.client import Client
 
 Req = TypeVar("Req", bound=Message)

@@ -10,11 +10,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NoReturn
 
-from holdfast._call import Req, Res
 from holdfast._engine import clock
 from holdfast._engine.engine import Engine
 from holdfast._engine.plans import header_of
 from holdfast._engine.waiting import result_of
+from holdfast._wire.call import Req, Res
 from holdfast.errors import (
     HoldfastError,
     NotApplied,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from holdfast._call import Call, StreamCall
+    from holdfast._wire.call import Call, StreamCall
     from holdfast.persistence.cluster.location import Location
 
 

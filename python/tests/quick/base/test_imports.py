@@ -68,6 +68,8 @@ def test_a_read_loads_only_the_client(cluster, namespace):
         run("import sys; print(*sys.modules)", cluster, namespace)
     )
     parts = {name.split(".")[1] for name in loaded if name.startswith("holdfast.")}
-    assert parts.isdisjoint({"aio", "twisted", "stm", "persistence", "_allowed"})
-    assert loaded.isdisjoint({"asyncio", "secrets", "subprocess", "blake3"})
+    assert parts.isdisjoint({"aio", "twisted", "stm", "persistence"})
+    assert loaded.isdisjoint(
+        {"holdfast._engine.allowed", "asyncio", "secrets", "subprocess", "blake3"}
+    )
     assert "holdfast._engine.http2" in loaded

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from google.protobuf import descriptor_pool
 
-from holdfast._call import Call, ExchangeCall, StreamCall, _Rpc
 from holdfast._wire import calls
+from holdfast._wire.call import Call, ExchangeCall, StreamCall, _Rpc
 
 NAMED = {name: call for name, call in vars(calls).items() if isinstance(call, _Rpc)}
 STREAMS = {Call: (False, False), StreamCall: (False, True), ExchangeCall: (True, True)}
