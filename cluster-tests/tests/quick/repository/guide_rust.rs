@@ -1,4 +1,4 @@
-//! The Rust of docs/guides/rust.md and README.md compiles: each block is the body of a function here.
+//! The Rust of docs/guides/rust.md compiles: each block is the body of a function here.
 //!
 //! All but the masters also run. Those would take over the signals of the test process. The server is a program of its
 //! own, `src/bin/guide_server.rs`, which the system tier runs.
@@ -25,7 +25,6 @@ fn each_block_of_the_page_is_in_this_file() {
     let source = words(include_str!("guide_rust.rs"))
         + &words(include_str!("../../../src/bin/guide_server.rs"));
     let mut page = include_str!("../../../../docs/guides/rust.md").to_owned();
-    page += include_str!("../../../../README.md");
     for (literal, argument) in REPLACED {
         page = page.replace(literal, argument);
     }
@@ -185,25 +184,6 @@ async fn master(client: holdfast_client::Client) -> Outcome {
         tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c => {} }
     };
     client.standby("git-main", &name).run(shutdown, |turn| poll(turn, &name)).await?;
-    Ok(())
-}
-
-#[expect(dead_code, reason = "it is only compiled")]
-async fn master_of_the_readme() -> Outcome {
-    use holdfast_client::{Client, JsonError, Turn};
-    use tokio::signal::unix::{SignalKind, signal};
-
-    async fn poll(turn: Turn) -> Result<(), JsonError> {
-        let repo = turn.state().object("git-main", "Poller"); // its writes are fenced
-        while !turn.wait_stopping(std::time::Duration::from_secs(5)).await {
-            repo.update("polls", |polls| polls.unwrap_or(0) + 1).await?;
-        }
-        Ok(())
-    }
-    let mut terminate = signal(SignalKind::terminate())?;
-    let master = Client::from_env()?.standby("git-main", "master-a").spawn(poll);
-    tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
-    master.stop().await; // a standby takes over at once
     Ok(())
 }
 

@@ -35,7 +35,12 @@ impl Scratch {
             None => (line, None),
         };
         // The ports that the page uses may already be taken.
-        let command = command.replace("cluster up ", "cluster up --base-port 0 ");
+        let mut command = command.replace("cluster up ", "cluster up --base-port 0 ");
+        if command.starts_with("curl ") {
+            let listed: serde_json::Value = serde_json::from_str(&self.0.ok("ps -o json")?)?;
+            let first = listed["nodes"][0]["endpoint"].as_str().context("an endpoint")?;
+            command = command.replace("127.0.0.1:7480", first);
+        }
         let output = self.run(&command)?;
         ensure!(output.status.success(), "{command}: {output:?}");
         if let Some(prints) = prints {
