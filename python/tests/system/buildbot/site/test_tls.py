@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import json
 import os
 import re
 import select
@@ -30,7 +31,7 @@ import sqlalchemy as sa
 
 from holdfast_site import database, directory, host, inner_tls, patroni, render, tls
 from tests.quick.site import example
-from tests.support.checkout import RELEASES, ROOT
+from tests.support.checkout import RELEASES, ROOT, binary
 from tests.support.cluster import Cluster, data_directory, run_cluster
 
 from .machines import switch, wait
@@ -49,6 +50,11 @@ _PATHS = {name: getattr(tls, name) for name in vars(tls) if isinstance(getattr(t
 class ForPatroni(Cluster):
     def _first_verb(self, node):
         return [*super()._first_verb(node), "--allow-user", "postgres"]
+
+    def _members(self):
+        # The thread of the Python client may have started in another network namespace.
+        listed = host.run(binary(), "members", "--endpoints", self.text, "-o", "json")
+        return [mock.Mock(voter=one["voter"]) for one in json.loads(listed)["members"]]
 
 
 class Machine:
