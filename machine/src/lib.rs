@@ -32,7 +32,8 @@
 //!
 //! 1. `apply`: [`Entry`], the list of connectors, applying entries, sessions, and the leader's checks before a proposal
 //! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables
-//! 3. `base`: typed tables over the one map, their encoding, the header, limits, refusals and faults
+//! 3. `base`: typed tables over the one map, their encoding, the header, limits, refusals, faults, and the model
+//!    of the disk space that a state needs
 //!
 //! # What it leaves out
 //!
@@ -64,7 +65,7 @@ pub use base::refusal::{Field, Reach, Refusal, RefusalKind};
 pub use base::rows::{Change, State};
 pub use base::thousands::grouped;
 pub use base::usage::{Amount, Content, Purpose, Reserved, Usage};
-pub use base::{Bytes, digest, level, limits, owners};
+pub use base::{Bytes, digest, disk_space, level, limits, owners};
 pub use connectors::ownership::{changesources, contests, locks, masters, moves};
 pub use connectors::values::creators;
 pub use connectors::values::edit::Edit;

@@ -8,8 +8,8 @@
 //!
 //! 1. [`schema`]: the JSON that both a command and HTTP give
 //! 2. [`diagnosis`], [`plugin`], [`namespaces`]: findings and remedies; the reports of Buildbot masters; usage
-//! 3. [`alarm`], [`machines`], [`space`], [`words`]: the names of alarms; the loads of machines; the model of disk
-//!    space; durations, sizes and counts
+//! 3. [`alarm`], [`load`], [`machines`], [`remedy`], [`words`]: the names of alarms; the loads of callers and of
+//!    machines; the namespace of a remedy; durations, sizes and counts
 
 pub mod alarm;
 pub mod diagnosis;
@@ -19,5 +19,4 @@ pub mod namespaces;
 pub mod plugin;
 pub mod remedy;
 pub mod schema;
-pub mod space;
 pub mod words;

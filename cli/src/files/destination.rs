@@ -288,7 +288,9 @@ fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
         if !found.is_symlink() {
             return Ok(Some(path));
         }
-        if rustix::fs::statfs(dir_of(&path))?.f_type == rustix::fs::PROC_SUPER_MAGIC {
+        if rustix::io::retry_on_intr(|| rustix::fs::statfs(dir_of(&path)))?.f_type
+            == rustix::fs::PROC_SUPER_MAGIC
+        {
             return Ok(None);
         }
         path = dir_of(&path).join(path.read_link()?);

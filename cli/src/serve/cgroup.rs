@@ -50,14 +50,20 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 fn limit(root: &Path, own: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let file = match controllers {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
+        // In v1, `memory.stat` also has the limit of the ancestors that a container cannot see.
+        let places: &[_] = match controllers {
+            "" => &[("memory.max", ""), ("memory.high", "")],
+            "memory" => {
+                &[("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")]
+            }
             _ => return None,
         };
-        let read = |group| fs::read_to_string(root.join(controllers).join(group).join(file)).ok();
+        let read = |group, (file, key): &(&str, &str)| {
+            let text = fs::read_to_string(root.join(controllers).join(group).join(file)).ok()?;
+            text.lines().find_map(|line| line.strip_prefix(key))?.parse::<u64>().ok()
+        };
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        groups.filter_map(|group| read(group)?.trim().parse::<u64>().ok()).min()
+        groups.filter_map(|group| places.iter().filter_map(|place| read(group, place)).min()).min()
     };
     own.lines().filter_map(of_line).min()
 }
@@ -75,9 +81,13 @@ mod tests {
         assert_eq!(limit(root, "0::/slice/unit\n"), None);
         fs::write(root.join("slice/memory.max"), "700\n")?;
         assert_eq!(limit(root, "0::/slice/unit\n"), Some(700));
+        fs::write(root.join("slice/unit/memory.high"), "600\n")?;
+        assert_eq!(limit(root, "0::/slice/unit\n"), Some(600));
         fs::create_dir(root.join("memory"))?;
         fs::write(root.join("memory/memory.limit_in_bytes"), "500\n")?;
         assert_eq!(limit(root, "5:cpu:/\n4:memory:/docker/1f\n0::/\n"), Some(500));
+        fs::write(root.join("memory/memory.stat"), "cache 1\nhierarchical_memory_limit 400\n")?;
+        assert_eq!(limit(root, "4:memory:/\n"), Some(400));
         Ok(())
     }
 }

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::retry_on_intr;
 
 /// Length of a secret, in bytes.
 const SECRET_BYTES: usize = 32;
@@ -118,7 +119,7 @@ impl Instance {
     fn from_file_on(path: &Path, machine: &str) -> Result<Instance, InstanceError> {
         for _ in 0..TRIES_MAX {
             let file = open(path)?;
-            if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+            if retry_on_intr(|| flock(&file, FlockOperation::NonBlockingLockExclusive)).is_err() {
                 return Ok(Instance { origin: Origin::Unlocked, ..Instance::random() });
             }
             let file_id = FileId::of(&file, machine).map_err(|e| failed("look at", path, e))?;
@@ -256,7 +257,7 @@ fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, Instan
 fn write_aside(aside: &Path, machine: &str, secret: &[u8; 32]) -> io::Result<File> {
     let mut file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(aside)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    retry_on_intr(|| flock(&file, FlockOperation::NonBlockingLockExclusive))?;
     let file_id = FileId::of(&file, machine)?;
     file.write_all(format(&file_id, secret).as_bytes())?;
     file.sync_all()?;

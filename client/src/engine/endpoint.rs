@@ -303,6 +303,8 @@ fn target(address: &str, config: &ClientConfig) -> Result<tonic::transport::Endp
     Ok(target
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // h2 resets a stream for each late answer to a cancelled call, and would close the connection after 1,024.
+        .http2_max_local_error_reset_streams(None)
         .http2_keep_alive_interval(config.keepalive_interval.min(CALL_TIMEOUT_MAX))
         .keep_alive_timeout(config.keepalive_timeout.min(CALL_TIMEOUT_MAX))
         .keep_alive_while_idle(true))

@@ -3,6 +3,7 @@
 pub(crate) mod chunks;
 pub(crate) mod describe;
 pub mod digest;
+pub mod disk_space;
 pub(crate) mod encoding;
 pub(crate) mod fault;
 pub(crate) mod header;

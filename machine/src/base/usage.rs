@@ -140,7 +140,11 @@ impl Usages {
 
     /// Counts a row that has this body, and the body's size if no other row of the namespace has it.
     pub(crate) fn add_body(&mut self, namespace: String, body: Body) {
-        let rows = Arc::make_mut(&mut self.bodies).entry(namespace.clone()).or_default().entry(body).or_default();
+        let rows = Arc::make_mut(&mut self.bodies)
+            .entry(namespace.clone())
+            .or_default()
+            .entry(body)
+            .or_default();
         *rows += 1;
         if *rows == 1 {
             self.add(namespace, &body.usage());

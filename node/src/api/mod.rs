@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod call;
 pub(crate) mod cluster;
 pub(crate) mod connector;
+mod error_info;
 pub(crate) mod fencing;
 pub(crate) mod header;
 mod journal;

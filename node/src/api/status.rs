@@ -13,16 +13,14 @@ use holdfast_machine::trust::Denial;
 use holdfast_machine::{Fault, Reach, Refusal, RefusalKind, grouped};
 use holdfast_proto::v1::Reason;
 use tonic::{Code, Status};
-use tonic_types::{ErrorDetails, StatusExt as _};
 
+use super::error_info;
 use crate::request::budget::{OverBudget, Share};
 use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::request::quota::NoRoom;
 use crate::request::read::ReadFailed;
 use crate::tasks::members;
-
-const DOMAIN: &str = "holdfast";
 
 /// Whether the call may have changed anything.
 #[derive(Clone, Copy)]
@@ -361,8 +359,7 @@ impl Node {
         for (name, value) in failure.fields {
             metadata.insert(name.to_owned(), value);
         }
-        let details = ErrorDetails::with_error_info(failure.reason, DOMAIN, metadata);
-        Status::with_error_details(failure.code, failure.message, details)
+        error_info::status(failure.code, failure.reason, failure.message, metadata)
     }
 }
 
@@ -384,8 +381,7 @@ pub(crate) fn to_stranger(code: Code, reason: Reason, message: &str) -> Status {
     let reach = if code == Code::Unavailable { "node" } else { "copy" };
     let metadata = [("applied", "no"), ("reach", reach)]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let details = ErrorDetails::with_error_info(reason.as_str_name(), DOMAIN, metadata);
-    Status::with_error_details(code, message, details)
+    error_info::status(code, reason.as_str_name(), message.to_owned(), metadata.into())
 }
 
 fn overloaded(message: impl Into<String>) -> Failure {

@@ -57,7 +57,7 @@ impl SockDiag {
         let mut kept = locked(&self.0);
         let socket = kept.take().map_or_else(open, Ok)?;
         let mut answer = [0; ANSWER_BYTES];
-        rustix::net::send(&socket, request, SendFlags::empty())?;
+        rustix::io::retry_on_intr(|| rustix::net::send(&socket, request, SendFlags::empty()))?;
         rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
         *kept = Some(socket);
         Ok(answer)

@@ -145,7 +145,10 @@ impl Drop for Servers {
 }
 
 fn server() -> Server {
+    // Calls that are cancelled while the node pauses reach it together with their resets. Beyond 20 of them, h2 would
+    // close the connection. tonic lifts h2's other limit, on the resets that the node itself sends.
     Server::builder()
+        .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
         .http2_keepalive_timeout(Some(KEEPALIVE_MAX))
         .tcp_nodelay(true)

@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
 use rustix::fs::{FallocateFlags, FsWord, fallocate, fstatfs};
+use rustix::io::retry_on_intr;
 
 /// `f_type` of ext4 and of XFS, statfs(2).
 const EXT4_MAGIC: FsWord = 0xEF53;
@@ -25,8 +26,8 @@ pub(super) fn used_bytes(about: &Metadata) -> u64 {
 ///
 /// XFS allocates ahead only behind a file's last block, so one block far beyond the end prevents it.
 pub(super) fn keep_tight(file: &File) -> io::Result<()> {
-    if fstatfs(file)?.f_type == XFS_MAGIC {
-        fallocate(file, FallocateFlags::KEEP_SIZE, FAR_BYTES, 1)?;
+    if retry_on_intr(|| fstatfs(file))?.f_type == XFS_MAGIC {
+        retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, FAR_BYTES, 1))?;
     }
     Ok(())
 }
@@ -34,7 +35,7 @@ pub(super) fn keep_tight(file: &File) -> io::Result<()> {
 /// Whether a write to this file is known to use the blocks of the data that it replaces. On btrfs, for example, only the
 /// first write uses the allocated blocks, and the next one needs free space.
 pub(super) fn overwrites_in_place(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|disk| [EXT4_MAGIC, XFS_MAGIC].contains(&disk.f_type))
+    retry_on_intr(|| fstatfs(file)).is_ok_and(|disk| [EXT4_MAGIC, XFS_MAGIC].contains(&disk.f_type))
 }
 
 #[cfg(test)]

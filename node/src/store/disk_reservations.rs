@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use holdfast_report::space::{self, BALLAST_BYTES};
+use holdfast_machine::disk_space::{self, BALLAST_BYTES};
 
 use super::dir::ballast;
 use super::shortage::Shortage;
@@ -67,10 +67,10 @@ impl Room {
     ) -> io::Result<Result<Reservation, Shortage>> {
         // Half of the ballast stays for a start. Only a rewrite may take that, because it gives more back.
         let (leaves, ballast_stays) = match work {
-            Work::Checkpoint => (space::STATE_LEAVES, BALLAST_BYTES / 4 * 3),
-            Work::Rewrite => (space::STATE_LEAVES, 0),
-            Work::Snapshot => (space::STATE_LEAVES, BALLAST_BYTES / 2),
-            Work::Log => (space::LOG_LEAVES, BALLAST_BYTES / 2),
+            Work::Checkpoint => (disk_space::STATE_LEAVES, BALLAST_BYTES / 4 * 3),
+            Work::Rewrite => (disk_space::STATE_LEAVES, 0),
+            Work::Snapshot => (disk_space::STATE_LEAVES, BALLAST_BYTES / 2),
+            Work::Log => (disk_space::LOG_LEAVES, BALLAST_BYTES / 2),
         };
         let _deciding = locked(&self.deciding);
         let needed_bytes = bytes.saturating_add(leaves);
@@ -95,7 +95,7 @@ impl Room {
 
     /// The bytes that the state may take without borrowing. Blocks for disk IO.
     pub(crate) fn for_state(&self) -> io::Result<u64> {
-        Ok(self.free_bytes()?.saturating_sub(space::STATE_LEAVES))
+        Ok(self.free_bytes()?.saturating_sub(disk_space::STATE_LEAVES))
     }
 
     /// Counts `bytes` against the last measurement. If that does not cover them, the log must reserve them.
@@ -119,7 +119,7 @@ impl Room {
     pub(crate) fn lend_to_log(&self) -> io::Result<()> {
         // A hung disk may keep the lock, and must not keep its free space from being read.
         let Ok(_deciding) = self.deciding.try_lock() else { return Ok(()) };
-        self.borrow(space::STATE_LEAVES, BALLAST_BYTES / 2).map(drop)
+        self.borrow(disk_space::STATE_LEAVES, BALLAST_BYTES / 2).map(drop)
     }
 
     /// Whether the ballast is complete.
@@ -154,7 +154,7 @@ impl Room {
         let free_bytes = self.dir.free_bytes()?.saturating_sub(reserved);
         #[cfg(test)]
         let free_bytes = free_bytes.min(self.free_bytes_max.load(Ordering::Relaxed));
-        let credit = free_bytes.saturating_sub(space::LOG_LEAVES) / CREDIT_SHARE;
+        let credit = free_bytes.saturating_sub(disk_space::LOG_LEAVES) / CREDIT_SHARE;
         self.log_credit.fetch_min(credit, Ordering::Relaxed);
         Ok(free_bytes)
     }

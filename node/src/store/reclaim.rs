@@ -96,7 +96,7 @@ pub(super) fn has_room(file: &File) -> bool {
 
 fn has_room_above(file: &File, floor_bytes: u64) -> bool {
     let least = floor_bytes.saturating_add(ROOM_BYTES_MIN);
-    rustix::fs::fstatvfs(file)
+    rustix::io::retry_on_intr(|| rustix::fs::fstatvfs(file))
         .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= least)
 }
 

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_report::space::{LOG_BYTES_MAX, STATE_LEAVES};
+use holdfast_machine::disk_space::{LOG_BYTES_MAX, STATE_LEAVES};
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 

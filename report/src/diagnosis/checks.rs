@@ -10,8 +10,8 @@ use super::{
     Alarm, Backup, Cluster, Finding, Level, Member, State, remedies, round_trip, slow_round_trip,
     too_slow,
 };
-use crate::space;
 use crate::words::{counted, fine, human, listed, node_name, size};
+use holdfast_machine::disk_space;
 
 /// If a round trip between nodes takes at most this long, even the shortest allowed lease TTL is long enough.
 const NEAR_MAX: Duration = Duration::from_millis(50);
@@ -216,7 +216,8 @@ fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let quota = leader.unwrap_or(report).quota_bytes;
     let used = report.disk_used_bytes.max(report.state_bytes);
     let needed_for = |bytes| {
-        space::for_quota(bytes, report.body_bytes, report.disk_floor_bytes).saturating_sub(used)
+        disk_space::for_quota(bytes, report.body_bytes, report.disk_floor_bytes)
+            .saturating_sub(used)
     };
     let needed = needed_for(quota);
     let free = report.disk_free_bytes.filter(|free| *free < needed)?;

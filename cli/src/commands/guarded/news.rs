@@ -73,7 +73,9 @@ impl Socket {
         let (descriptors, mut space) = ([stdin], [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES]);
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
+        rustix::io::retry_on_intr(|| {
+            sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())
+        })?;
         Ok((Socket::new(ours)?, theirs.into()))
     }
 
@@ -82,7 +84,14 @@ impl Socket {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut space = [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES];
         let mut control = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        rustix::io::retry_on_intr(|| {
+            recvmsg(
+                &socket,
+                &mut [IoSliceMut::new(&mut [0])],
+                &mut control,
+                RecvFlags::CMSG_CLOEXEC,
+            )
+        })?;
         let stdin = control.drain().find_map(|message| {
             let RecvAncillaryMessage::ScmRights(mut descriptors) = message else { return None };
             descriptors.next()

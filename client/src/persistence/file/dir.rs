@@ -126,13 +126,8 @@ impl Dir {
                 .map_err(io)?,
             opened => opened.map_err(io)?,
         };
-        loop {
-            match flock(&file, how) {
-                Ok(()) => return Ok(Locked { dir: self, _lock: file }),
-                Err(rustix::io::Errno::INTR) => {}
-                Err(errno) => return Err(io(errno.into())),
-            }
-        }
+        rustix::io::retry_on_intr(|| flock(&file, how)).map_err(|errno| io(errno.into()))?;
+        Ok(Locked { dir: self, _lock: file })
     }
 
     fn has_commit(&self) -> Result<bool, Error> {

@@ -1,8 +1,5 @@
 //! The gRPC health service agrees with `/readyz`, for the node and for each service by name. Reflection describes all
 //! services.
-//!
-//! The health service agrees with `/readyz`, and knows each service by name. Reflection supports v1alpha, and lists the
-//! health service.
 
 use std::time::Duration;
 
@@ -136,6 +133,12 @@ async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow
                 file.service.iter().map(|it| format!("{}.{}", file.package(), it.name()));
             ensure!(names.any(|name| name == *service), "{version}: {service} in {}", file.name());
         }
+        let details =
+            ask(MessageRequest::FileContainingSymbol("google.rpc.ErrorInfo".to_owned())).await?;
+        ensure!(
+            matches!(details, Some(MessageResponse::FileDescriptorResponse(_))),
+            "{version}: {details:?}"
+        );
         // A request may have at most 2,048 bytes. Here, protobuf's field keys and lengths take five of those bytes.
         let (longest, too_long) = ("h".repeat(2043), "h".repeat(2044));
         ensure!(reflect(&channel, version, &longest, list()).await?.is_some());

@@ -97,6 +97,26 @@ fn down_stops_the_nodes_where_pidfd_open_is_forbidden() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_node_repeats_the_system_calls_that_a_signal_interrupts() -> anyhow::Result<()> {
+    if !has_strace() {
+        return skip("strace is missing, or not allowed");
+    }
+    let (user, calls) = (User::new()?, "fallocate,statfs,fstatfs");
+    // Every other call fails.
+    let line =
+        format!("-f --seccomp-bpf --trace={calls} --inject={calls}:error=EINTR:when=1+2 sh -c");
+    let script = "holdfast serve --form --data-dir n --client-addr 127.0.0.1:0 --peer-addr 127.0.0.1:0 2>log &
+        until grep -qs 'raised the feature level\\|^error' log; do sleep 0.1; done; kill $!; wait $!; cat log";
+    let ended = Ended::of(user.command("strace").args(line.split(' ')).arg(script), HANG)?;
+    ensure!(
+        ended.stderr.contains("(INJECTED)") && !ended.stdout.contains("Interrupted"),
+        "{ended:?}"
+    );
+    ensure!(ended.stdout.contains("raised the feature level"), "{ended:?}");
+    Ok(())
+}
+
+#[test]
 fn a_start_that_takes_too_long_quotes_the_logs() -> anyhow::Result<()> {
     if !has_strace() {
         return skip("strace is missing, or not allowed");

@@ -31,6 +31,28 @@ async fn one_node() -> anyhow::Result<(Cluster, Channel)> {
     Ok((cluster, channel))
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_that_are_cancelled_during_a_pause_leave_the_connection_open() -> anyhow::Result<()> {
+    const PING: [u8; 17] = *b"\0\0\x08\x06\0\0\0\0\0holdfast";
+    let (cluster, _) = one_node().await?;
+    for endpoint in [cluster.endpoint(0), cluster.peer_endpoint(0)] {
+        let mut stream = TcpStream::connect(endpoint).await?;
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+        // After a pause, the node reads each call together with its reset: `POST http /`, and CANCEL.
+        for id in (1_u32..).step_by(2).take(5376).map(u32::to_be_bytes) {
+            bytes.extend([&[0, 0, 3, 1, 4][..], &id, &[0x83, 0x86, 0x84]].concat());
+            bytes.extend([&[0, 0, 4, 3, 0][..], &id, &[0, 0, 0, 8]].concat());
+        }
+        stream.write_all(&[&bytes[..], &PING].concat()).await?;
+        let mut seen = Vec::new();
+        while !seen.windows(8).any(|it| it == b"holdfast") {
+            let count = timeout(HANG, stream.read_buf(&mut seen)).await??;
+            ensure!(count > 0, "closed after {}", seen.escape_ascii());
+        }
+    }
+    cluster.finish().await
+}
+
 /// Opens a call, but holds back its request message until the returned sender is dropped.
 async fn begin(
     channel: &Channel,

@@ -136,7 +136,11 @@ async fn has_spare(site: &Site) -> anyhow::Result<()> {
 /// Waits until `status` and `doctor` say this about the feature level.
 async fn tells(site: &Site, text: &str) -> anyhow::Result<()> {
     let first = site.machine(1);
-    let says = |verb| first.holdfast(&[verb, "--endpoints", &first.endpoint()]).is_ok_and(|it| it.stdout.contains(text));
+    let says = |verb| {
+        first
+            .holdfast(&[verb, "--endpoints", &first.endpoint()])
+            .is_ok_and(|it| it.stdout.contains(text))
+    };
     wait_for(text, HANG, async || (says("status") && says("doctor")).then_some(())).await
 }
 

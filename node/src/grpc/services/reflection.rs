@@ -5,9 +5,10 @@ use tonic::service::Routes;
 use tonic_reflection::pb;
 use tonic_reflection::server::Builder;
 
-/// The definitions of all services on the client port.
-pub(crate) const DEFINITIONS: [&[u8]; 4] = [
+/// The definitions of all services on the client port, and of the details of errors.
+pub(crate) const DEFINITIONS: [&[u8]; 5] = [
     v1::FILE_DESCRIPTOR_SET,
+    tonic_types::pb::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
     pb::v1::FILE_DESCRIPTOR_SET,
     pb::v1alpha::FILE_DESCRIPTOR_SET,

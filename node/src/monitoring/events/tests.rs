@@ -452,7 +452,10 @@ fn time_without_an_owner_is_an_event() {
     let unowned = |log: &Log, after_ms| {
         log.events.note_unowned(EPOCH + after_ms);
         let told = log.events.all().0.into_iter().filter_map(|event| {
-            let Some(What::Unowned(Unowned { from, sources, first_source, .. })) = event.what else { return None };
+            let Some(What::Unowned(Unowned { from, sources, first_source, .. })) = event.what
+            else {
+                return None;
+            };
             Some(format!("{from} left {sources}: {first_source}"))
         });
         told.collect::<String>()
@@ -471,7 +474,10 @@ fn only_the_node_that_was_cut_off_is_back() {
     let saw = |node_id, seen_by| {
         let silent = Presence { node_id, seen_by, silent_ms: 0 };
         let back = Presence { silent_ms: 9000, ..silent };
-        vec![event(19_000 + seen_by, "", What::Back(back)), event(10_000 + seen_by, "", What::Silent(silent))]
+        vec![
+            event(19_000 + seen_by, "", What::Back(back)),
+            event(10_000 + seen_by, "", What::Silent(silent)),
+        ]
     };
     let (of_leader, of_n3) = (saw(3, 0), [saw(1, 3), saw(2, 3)].concat());
     assert_eq!(list::merged(&of_leader, of_n3.clone()), of_leader);

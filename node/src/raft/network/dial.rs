@@ -79,6 +79,8 @@ impl Dialer {
             None => (stream, PING_MAX),
         };
         let settings = settings()
+            // h2 resets a stream for each late answer to a cancelled call, and would close the connection after 1,024.
+            .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(keepalive_max)
             .keep_alive_while_idle(true)

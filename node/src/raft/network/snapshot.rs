@@ -15,9 +15,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt as _, stream};
 use holdfast_machine::State;
+use holdfast_machine::disk_space::{self, Footprint};
 use holdfast_proto::peer;
 use holdfast_proto::peer::snapshot_frame::Frame;
-use holdfast_report::space::{self, Footprint};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -219,7 +219,7 @@ impl Received {
         }
         // Reserve the disk space now, because a failure to write the rows during installation would stop the node.
         let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let reservation = self.store.reserve(space::generation(bytes, rows.len(), 0))?;
+        let reservation = self.store.reserve(disk_space::generation(bytes, rows.len(), 0))?;
         let state = State::from_rows(rows).map_err(damaged)?;
         let mut building = self.building.map_or_else(|| self.store.build(), Ok)?;
         building.hold(reservation);
@@ -313,7 +313,7 @@ mod tests {
             meta: codec::encode(&snapshot_meta(&State::new()).expect("no members")),
             ..Default::default()
         };
-        store.room().free_bytes_max.store(space::STATE_LEAVES + 1, Ordering::Relaxed);
+        store.room().free_bytes_max.store(disk_space::STATE_LEAVES + 1, Ordering::Relaxed);
         let announced = |disk_bytes| {
             Received::begin(peer::SnapshotHeader { disk_bytes, ..header.clone() }, store.clone())
         };

@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 
 use super::appends::batch_bytes;
 use crate::raft::types::Entry;
@@ -53,7 +53,8 @@ impl Backpressure {
     async fn fits(&self, bytes: u64, deadline: runtime::Instant) -> io::Result<bool> {
         let [looking, reserving] = [self.store.clone(), self.store.clone()];
         // Earlier entries show in the free space only once they are written.
-        if runtime::blocking(move || looking.room().for_state()).await? < space::LOG_BYTES_MAX {
+        if runtime::blocking(move || looking.room().for_state()).await? < disk_space::LOG_BYTES_MAX
+        {
             while !self.log.unsynced_for().is_zero() && runtime::now() < deadline {
                 runtime::sleep(FLUSH_LOOK_EVERY).await;
             }

@@ -14,7 +14,7 @@
 //! While a checkpoint waits for space, the log cannot be purged. Then no request may store data, and even the smallest
 //! must leave room for the log's next file.
 
-use holdfast_report::space::{LARGE_REQUEST_LEAVES, LOG_LEAVES, SETTLED_TIMES, STATE_LEAVES};
+use holdfast_machine::disk_space::{LARGE_REQUEST_LEAVES, LOG_LEAVES, SETTLED_TIMES, STATE_LEAVES};
 
 use super::{Demand, NoRoom, Space};
 

@@ -10,14 +10,14 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 use rustix::fs::FallocateFlags;
 
 use super::private;
 use crate::store::sync;
 
 const NAME: &str = "ballast";
-const FILES: u64 = space::BALLAST_BYTES / FILE_BYTES;
+const FILES: u64 = disk_space::BALLAST_BYTES / FILE_BYTES;
 const FILE_BYTES: u64 = 4 << 20;
 /// Deleting this many ballast files frees enough bytes and inodes for one start of the node. A start needs space for a
 /// log file, a segment or two of the state, the sync check, and the first deletes.
@@ -59,7 +59,7 @@ fn free(dir: &Path, files: u64) -> io::Result<()> {
 
 /// How many more ballast files would fit on the disk.
 fn free_files(dir: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(dir)?;
+    let stat = rustix::io::retry_on_intr(|| rustix::fs::statvfs(dir))?;
     // Some file systems, such as btrfs, report a total of 0 inodes. Treat that as unlimited.
     let inodes = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     Ok(inodes.min(stat.f_bavail.saturating_mul(stat.f_frsize) / FILE_BYTES))
@@ -72,7 +72,10 @@ fn allocate(dir: &Path, most: u64) -> io::Result<bool> {
         if !dir.join(NAME).is_dir() {
             private::create_dir(&dir.join(NAME))?;
         }
-        rustix::fs::fallocate(File::create(path)?, FallocateFlags::KEEP_SIZE, 0, FILE_BYTES)?;
+        let file = File::create(path)?;
+        rustix::io::retry_on_intr(|| {
+            rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, FILE_BYTES)
+        })?;
         // Check the result, because on ZFS fallocate(2) reports success but allocates nothing.
         if !is_allocated(path) {
             return Err(io::ErrorKind::Unsupported.into());

@@ -183,7 +183,7 @@ impl DataDir {
 
     /// The free bytes on this directory's file system that an unprivileged user may use.
     pub fn free_bytes(&self) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(&self.0.path)?;
+        let stat = rustix::io::retry_on_intr(|| rustix::fs::statvfs(&self.0.path))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -337,7 +337,9 @@ fn lock(path: &Path) -> Result<Locked, DirError> {
     let mut options = OpenOptions::new();
     options.create(true).truncate(false).read(true).write(true);
     let mut file = options.open(path.join(LOCK)).map_err(unwritable(path, "open LOCK"))?;
-    let locked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
+    let locked = rustix::io::retry_on_intr(|| {
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)
+    });
     let mut text = String::new();
     let read = file.read_to_string(&mut text);
     match locked {

@@ -44,7 +44,11 @@ pub struct FileId {
 impl FileId {
     /// Reads the on-disk identity of the file or directory at `path`.
     pub(crate) fn of(path: &Path) -> io::Result<FileId> {
-        let volume = if has_type(path, &[BTRFS])? { rustix::fs::statvfs(path)?.f_fsid } else { 0 };
+        let volume = if has_type(path, &[BTRFS])? {
+            rustix::io::retry_on_intr(|| rustix::fs::statvfs(path))?.f_fsid
+        } else {
+            0
+        };
         Ok(FileId { volume, ..FileId::from(&fs::metadata(path)?) })
     }
 
@@ -86,7 +90,7 @@ pub(crate) fn is_original(written: Option<FileId>, path: &Path) -> io::Result<bo
 
 /// Whether the file system of `path` has one of the given types.
 fn has_type(path: &Path, types: &[u32]) -> io::Result<bool> {
-    let found = rustix::fs::statfs(path)?.f_type;
+    let found = rustix::io::retry_on_intr(|| rustix::fs::statfs(path))?.f_type;
     // The kernel's file system type numbers fit in 32 bits, but are stored in a 64-bit integer on most machines.
     Ok(types.iter().any(|known| i128::from(*known) == i128::from(found)))
 }

@@ -21,8 +21,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_machine::disk_space::{Footprint, SETTLED_TIMES, WRITTEN_TIMES};
 use holdfast_machine::{State, objects};
-use holdfast_report::space::{Footprint, SETTLED_TIMES, WRITTEN_TIMES};
 
 use super::dir::layout::{FORMAT, Layout, LogFormat};
 use super::state::bodies::{Bodies, Hash};

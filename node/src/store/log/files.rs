@@ -213,7 +213,9 @@ impl Indexed {
 
 /// Gives an empty file a length of `bytes`, and reserves that space where the file system can.
 pub(super) fn allocate(file: &File, bytes: u32) -> io::Result<()> {
-    match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes.into()) {
+    match rustix::io::retry_on_intr(|| {
+        rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes.into())
+    }) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.into()),
         outcome => Ok(outcome?),
     }

@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 use rustix::io::Errno;
 
 use super::db::{Changes, Db, Sizes};
@@ -151,8 +151,8 @@ impl Bodies {
 
     /// How many bodies can be removed if the database may grow by `room_bytes`.
     pub(crate) fn removable(room_bytes: u64) -> usize {
-        let fixed = space::checkpoint(0, 0);
-        let each = space::checkpoint(0, LARGE_BYTES as u64) - fixed;
+        let fixed = disk_space::checkpoint(0, 0);
+        let each = disk_space::checkpoint(0, LARGE_BYTES as u64) - fixed;
         usize::try_from(room_bytes.saturating_sub(fixed) / each).unwrap_or(usize::MAX)
     }
 

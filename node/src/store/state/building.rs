@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use holdfast_machine::disk_space;
 use holdfast_machine::grouped;
-use holdfast_report::space;
 
 use super::bodies::{Bodies, Hash};
 use super::db::Changes;
@@ -27,7 +27,7 @@ pub(crate) type Pause = Box<dyn FnMut(usize) -> io::Result<()> + Send>;
 
 /// Returns a callback that aborts a build before it leaves less than `spare_bytes` free on the disk.
 pub(crate) fn leaving(dir: DataDir, spare_bytes: u64) -> Pause {
-    let least = spare_bytes.saturating_add(space::STEP_ROOM_BYTES);
+    let least = spare_bytes.saturating_add(disk_space::STEP_ROOM_BYTES);
     Box::new(move |_| {
         if dir.free_bytes()? >= least {
             return Ok(());
@@ -79,7 +79,7 @@ impl Building {
         if self.bodies.insert(hash) {
             check_row(&hash, bytes.len()).map_err(io::Error::other)?;
             self.generation().bodies.put(&hash, bytes)?;
-            self.reservation.spend(space::body(bytes.len() as u64));
+            self.reservation.spend(disk_space::body(bytes.len() as u64));
             self.wrote(bytes.len())?;
         }
         Ok(hash)
@@ -127,7 +127,7 @@ impl Building {
     pub(crate) fn change_row(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
         self.generation().table.add(key, value);
-        self.reservation.spend(space::rows(bytes as u64, 1));
+        self.reservation.spend(disk_space::rows(bytes as u64, 1));
         self.wrote(bytes)
     }
 

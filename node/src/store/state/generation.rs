@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 
 use super::bodies::Bodies;
 use super::db::Changes;
@@ -40,7 +40,7 @@ impl Generation {
             Table::read(bodies.db()).map_err(StoreError::read(&path))?;
         let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", &path))?;
         bodies
-            .remove_marked(free_bytes.saturating_sub(space::STATE_LEAVES))
+            .remove_marked(free_bytes.saturating_sub(disk_space::STATE_LEAVES))
             .map_err(StoreError::read(&path))?;
         Ok((Self { table, bodies, number, applied_index }, rows))
     }

@@ -38,7 +38,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_report::space::QUEUE_BYTES_MAX;
+use holdfast_machine::disk_space::QUEUE_BYTES_MAX;
 
 use super::disk_reservations::{Reservation, Room};
 use super::pins::Pins;

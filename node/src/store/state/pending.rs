@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::Arc;
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 
 use super::bodies::{Action, Bodies, Hash};
 use super::rewrite::Since;
@@ -103,7 +103,7 @@ impl Pending {
                 removed += self.stored.get(hash).copied().unwrap_or(LARGE_BYTES);
             }
         }
-        space::checkpoint(written as u64, removed as u64)
+        disk_space::checkpoint(written as u64, removed as u64)
     }
 
     /// Reads the sizes of the bodies that the checkpoint removes.

@@ -16,7 +16,7 @@
 use std::io;
 use std::path::Path;
 
-use holdfast_report::space;
+use holdfast_machine::disk_space;
 
 use crate::store::StoreError;
 
@@ -26,7 +26,7 @@ pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
 /// A value above this size is either split into 1 KiB rows (not 16 KiB) or stored in a file. A file costs two syncs.
-pub(crate) const LARGE_BYTES: usize = space::LARGE_BODY_BYTES;
+pub(crate) const LARGE_BYTES: usize = disk_space::LARGE_BODY_BYTES;
 /// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
 /// The only format version so far, introduced in November 2026.

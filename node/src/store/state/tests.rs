@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Barrier, mpsc};
 use std::time::Instant;
 
-use holdfast_report::space::{self, STATE_LEAVES};
+use holdfast_machine::disk_space::{self, STATE_LEAVES};
 
 use super::*;
 use crate::store::durable;
@@ -101,7 +101,9 @@ fn a_checkpoint_waits_for_the_space_that_it_names_and_sled_keeps_to_it() {
             bench.leave(needed);
             bench.wait_until_stored(bench.index);
             // A removed row costs only its key.
-            assert!(value.is_some() || needed <= space::checkpoint(u64::from(count + 1) * 68, 0));
+            assert!(
+                value.is_some() || needed <= disk_space::checkpoint(u64::from(count + 1) * 68, 0)
+            );
             let grown = bench.store.disk_bytes().saturating_sub(before);
             assert!(grown <= needed, "{count} rows of {bytes} to {value:?}: {grown} of {needed}");
         }
@@ -129,7 +131,7 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     bench.store.rewrite(Box::new(Modelled { index, rows, bodies: vec![small.0, large.0] }), 0);
     bench.write(100..101, None, std::slice::from_ref(&late));
     bench.wait_until_stored(index);
-    bench.leave(space::checkpoint(1 << 10, 0));
+    bench.leave(disk_space::checkpoint(1 << 10, 0));
     bench.write(103..104, Some(1), &[]);
     wait("it fits", || durable(|done| bench.store.sync(done)).is_ok());
     assert_eq!(bench.store.room().shortage(), None);

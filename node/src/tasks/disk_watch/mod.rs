@@ -6,10 +6,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_machine::disk_space;
 use holdfast_machine::grouped;
 use holdfast_proto::peer;
 use holdfast_proto::v1::AlarmKind;
-use holdfast_report::space;
 
 use super::disk_stall::{ask_voters, keeps_up};
 use super::members;
@@ -74,7 +74,7 @@ async fn warn_of_small_disk(node: &Node) {
     // Ignore a disk that does not respond: the periodic disk check raises an alarm for that.
     let Ok(own) = node.look_at_disk().await else { return };
     let quota = node.quota.quota_bytes();
-    let needed = space::for_quota(quota, node.applied.state().body_bytes(), own.floor_bytes);
+    let needed = disk_space::for_quota(quota, node.applied.state().body_bytes(), own.floor_bytes);
     let needed = needed.saturating_sub(node.disk_used_bytes());
     if own.free_bytes < needed {
         let [free, needed, quota] = [own.free_bytes, needed, quota].map(grouped);
@@ -88,7 +88,7 @@ async fn warn_of_small_disk(node: &Node) {
 impl Node {
     /// Roughly the disk space that the data directory takes.
     pub(crate) fn disk_used_bytes(&self) -> u64 {
-        let ballast = if self.store.room().has_ballast() { space::BALLAST_BYTES } else { 0 };
+        let ballast = if self.store.room().has_ballast() { disk_space::BALLAST_BYTES } else { 0 };
         let state = self.applied.state();
         let stored = (self.store.disk_bytes() + state.large_body_bytes()).max(state.bytes());
         stored + self.log.bytes_in(0..u64::MAX) + ballast
@@ -103,10 +103,13 @@ impl Node {
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
         // Read the unwritten size first. Bytes written before `statvfs` runs are then counted twice instead of missed.
-        let unwritten = space::queued(self.store.unsynced_bytes());
+        let unwritten = disk_space::queued(self.store.unsynced_bytes());
         let (path, store) = (self.dir.path().to_owned(), self.store.clone());
         let look = runtime::blocking(move || {
-            let found = store.room().lend_to_log().and_then(|()| Ok(rustix::fs::statvfs(&path)?));
+            let found = store
+                .room()
+                .lend_to_log()
+                .and_then(|()| Ok(rustix::io::retry_on_intr(|| rustix::fs::statvfs(&path))?));
             drop(looking);
             found
         });

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use holdfast_machine::disk_space::{self, Footprint};
 use holdfast_machine::{State, objects};
-use holdfast_report::space::{self, Footprint};
 
 use crate::raft::storage::applied::applied_index;
 use crate::request::node::Node;
@@ -16,12 +16,13 @@ pub(super) fn look(node: &Node, own: &Space) {
     // Large bodies are in neither database: a rewrite only links their files.
     let fresh = Footprint::of(&state).database;
     let room = own.free_bytes.saturating_sub(own.floor_bytes);
-    let above_bytes = if own.needed_bytes > 0 { fresh } else { space::rewrite_above(fresh, room) };
+    let above_bytes =
+        if own.needed_bytes > 0 { fresh } else { disk_space::rewrite_above(fresh, room) };
     // Only a rewrite shrinks the state's files. So it may use the space below the floor if the disk is low, or if the
     // copy would not fit once the disk is low.
-    let is_roomy = !own.is_low && room > fresh + space::STEP_ROOM_BYTES;
-    if is_roomy || own.is_low || fresh + space::STATE_LEAVES > own.floor_bytes {
-        let spare_bytes = if is_roomy { own.floor_bytes } else { space::LOG_LEAVES };
+    let is_roomy = !own.is_low && room > fresh + disk_space::STEP_ROOM_BYTES;
+    if is_roomy || own.is_low || fresh + disk_space::STATE_LEAVES > own.floor_bytes {
+        let spare_bytes = if is_roomy { own.floor_bytes } else { disk_space::LOG_LEAVES };
         let rewrites_seen = Some(node.store.rewrites());
         let terms = Terms { above_bytes, copy_bytes: fresh, spare_bytes, rewrites_seen };
         node.store.rewrite_on(terms, Box::new(state));

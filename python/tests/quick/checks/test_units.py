@@ -11,16 +11,16 @@ from tests.support.checkout import ROOT
 from tests.support.scale import HANG
 
 
-def start(unit, directory):
-    """Runs a unit's command on the machine ci-7, with programs that print what they get."""
+def start(unit, directory, host="ci-7.example.org", **environment):
+    """Runs a unit's command with programs that print what they get, and only those in PATH."""
     show = 'echo "$@"; env | grep ^PATRONI_ | sort'
-    for name, script in {"uname": "echo ci-7.example.org", "holdfast": show}.items():
+    for name, script in {"holdfast": show, **({"uname": f"echo {host}"} if host else {})}.items():
         (directory / name).write_text(f"#!/bin/sh\n{script}\n")
         (directory / name).chmod(0o755)
     text = (ROOT / "docs/deploy" / unit).read_text().replace("\\\n", " ")
     (line,) = re.findall("^ExecStart=(.*)", text, re.MULTILINE)
     command = shlex.split(line.replace("$$", "$").replace("/opt/patroni/bin/patroni", "holdfast"))
-    environment = {"PATH": f"{directory}:{os.defpath}"}
+    command[0], environment["PATH"] = "/bin/sh", str(directory)
     return subprocess.check_output(command, env=environment, text=True, timeout=HANG).splitlines()
 
 
@@ -43,3 +43,13 @@ def test_patroni_gets_the_short_name(tmp_path):
         "PATRONI_POSTGRESQL_CONNECT_ADDRESS=ci-7:5432",
         "PATRONI_RESTAPI_CONNECT_ADDRESS=ci-7:8008",
     ]
+
+
+def test_the_host_name_needs_no_path(tmp_path):
+    (line,) = start("holdfast-master.service", tmp_path, host=None)
+    assert f" app@{os.uname().nodename} " in line
+
+
+def test_patroni_keeps_the_operators_name(tmp_path):
+    lines = start("site/patroni.service", tmp_path, PATRONI_NAME="db")
+    assert lines[1:3] == ["PATRONI_NAME=db", "PATRONI_POSTGRESQL_CONNECT_ADDRESS=ci-7:5432"]

@@ -220,7 +220,9 @@ fn replace(path: &Path, records: &[Record], fault: Fault) -> Result<(), StoreErr
         tip.write(records)?;
         tip.sync()?;
         drop(tip);
-        rustix::fs::renameat_with(CWD, &new, CWD, path, RenameFlags::EXCHANGE)?;
+        rustix::io::retry_on_intr(|| {
+            rustix::fs::renameat_with(CWD, &new, CWD, path, RenameFlags::EXCHANGE)
+        })?;
         sync::parent(path)?;
         fs::remove_dir_all(new)
     };

@@ -15,7 +15,8 @@
 //! | [`LARGE_REQUEST_LEAVES`] | large requests that store nothing, such as a transaction of many deletes |
 //! | [`LOG_LEAVES`] | all other entries |
 
-use holdfast_machine::{State, limits};
+use crate::base::limits;
+use crate::base::rows::State;
 
 const MIB: u64 = 1 << 20;
 /// The log and sled allocate their files in steps of these sizes.
@@ -124,14 +125,13 @@ impl Footprint {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_machine::grouped;
-
     use super::*;
+    use crate::base::thousands::grouped;
 
     // guarantee: reserved-disk-space
     #[test]
     fn the_manual_gives_the_sizes_of_the_model() {
-        let page = include_str!("../../docs/operating/sizing.md");
+        let page = include_str!("../../../docs/operating/sizing.md");
         for quota in [128, 512, 2048] {
             let [rows, bodies] = [0, quota * MIB]
                 .map(|bodies| grouped(for_quota(quota * MIB, bodies, 256 * MIB).div_ceil(MIB)));
