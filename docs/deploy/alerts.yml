@@ -203,7 +203,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No master owns {{ $labels.changesource }} in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Start a master, or read its log. If the source is retired, run holdfast changesource remove NAME.
+          help: Start a master, or read its log. If the source is retired, run holdfast changesource remove NAME --namespace NAMESPACE.
 
       - alert: HoldfastSourceNoStandby
         # Fires when a change source has an owner, but has lost its last standby.
@@ -215,7 +215,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.changesource }} has lost its last standby in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}."
-          help: Run holdfast master list, and start the master that is down.
+          help: Run holdfast master list --namespace NAMESPACE, and start the master that is down.
 
       # This counts scrapes, because a job that runs every minute can own its source at each evaluation.
       - record: changesource:mostly_leased
@@ -251,7 +251,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Buildbot has no active master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Start a master. If the site is retired, run holdfast master forget --down.
+          help: Start a master. If the site is retired, run holdfast master forget --down --namespace NAMESPACE.
 
       - alert: HoldfastBuildbotStalled
         # Fires when a scheduler, the distributor or a reporter has had work for five minutes, and has done none of it.
@@ -264,7 +264,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A scheduler, the distributor or a reporter is stalled in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Run holdfast status for its master. Read that master's twistd.log, and restart it.
+          help: Run holdfast status --namespace NAMESPACE for its master. Read that master's twistd.log, and restart it.
 
       - alert: HoldfastBuildbotNoSpare
         # Fires when a site has an active master, but no second one.
@@ -278,7 +278,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Buildbot has no second master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Run holdfast status, and start the master that is down.
+          help: Run holdfast status --namespace NAMESPACE, and start the master that is down.
 
       - alert: HoldfastBuildbotUnowned
         # Fires when a configured change source or scheduler runs on no master.
@@ -292,7 +292,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A change source or scheduler runs on no master in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Run holdfast status for its name, and start a master that configures it.
+          help: Run holdfast status --namespace NAMESPACE for its name, and start a master that configures it.
 
       - alert: HoldfastBuildbotPollOverdue
         # Fires when a poll has run for longer than its limit.
@@ -305,7 +305,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A poll hangs in namespace {{ or $labels.exported_namespace $labels.namespace }} of {{ $labels.job }}.
-          help: Run holdfast status for its master, and end the command that hangs there.
+          help: Run holdfast status --namespace NAMESPACE for its master, and end the command that hangs there.
 
       - alert: HoldfastBuildbotSkippedChange
         # Fires when a scheduler has skipped a change, because its own code failed.
