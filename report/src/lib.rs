@@ -8,8 +8,9 @@
 //!
 //! 1. [`schema`]: the JSON that both a command and HTTP give
 //! 2. [`diagnosis`], [`plugin`], [`namespaces`]: findings and remedies; the reports of Buildbot masters; usage
-//! 3. [`alarm`], [`load`], [`machines`], [`remedy`], [`words`]: the names of alarms; the loads of callers and of
-//!    machines; the namespace of a remedy; durations, sizes and counts
+//! 3. [`alarm`], [`load`], [`machines`], [`remedy`]: the names of alarms; the loads of callers and of machines; the
+//!    namespace of a remedy
+//! 4. [`words`]: durations, sizes, counts and the order of names
 
 pub mod alarm;
 pub mod diagnosis;

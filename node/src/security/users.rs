@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -31,7 +31,8 @@ pub struct Users {
     /// Whether every caller is admitted, without asking the kernel.
     admits_all: bool,
     own: u32,
-    own_name: String,
+    /// Looked up by `check_kernel`, because only a node that checks users needs it.
+    own_name: OnceLock<String>,
     /// The id of each name, or `None` if it never had one. A failed lookup keeps the last id.
     named: Mutex<BTreeMap<String, Option<u32>>>,
     /// A single permit, held during a lookup, which may hang.
@@ -66,8 +67,7 @@ impl Users {
         Users {
             admits_all: names.iter().any(|name| name == ALL),
             own,
-            own_name: uzers::get_user_by_uid(own)
-                .map_or_else(|| own.to_string(), |user| user.name().to_string_lossy().into_owned()),
+            own_name: OnceLock::new(),
             named: Mutex::new(named.collect()),
             looking: Arc::new(Semaphore::new(1)),
             looked: Mutex::new(None),
@@ -115,7 +115,7 @@ impl Users {
             || locked(&self.named).iter().find(|it| *it.1 == Some(id)).map(|it| it.0.clone());
         match id {
             0 => "root".to_owned(),
-            _ if id == self.own => self.own_name.clone(),
+            _ if let Some(name) = self.own_name.get().filter(|_| id == self.own) => name.clone(),
             _ => named().unwrap_or_else(|| id.to_string()),
         }
     }
@@ -153,6 +153,7 @@ impl Users {
     }
 
     /// Checks that the kernel can tell users apart, by asking it who owns this process's listener at `addr`.
+    /// Blocks on the user database.
     pub(crate) fn check_kernel(&self, addr: SocketAddr) -> io::Result<()> {
         if self.admits_all {
             return Ok(());
@@ -163,7 +164,12 @@ impl Users {
                 "in this user namespace, all users outside it have the id of the node's user"
             }
             owner if owner != Some(self.own) => "it names another user for the node's own socket",
-            Some(_) => return Ok(()),
+            Some(_) => {
+                if let Some(user) = uzers::get_user_by_uid(self.own) {
+                    self.own_name.get_or_init(|| user.name().to_string_lossy().into_owned());
+                }
+                return Ok(());
+            }
         };
         Err(io::Error::other(why))
     }

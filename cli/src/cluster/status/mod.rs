@@ -122,6 +122,14 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     {
         assessment.adopt(judge, health);
     }
+    // A judge of level 7 passes no levels on.
+    let reports =
+        || verdicts.iter().flat_map(|(_, health)| &health.members).flat_map(|it| &it.report);
+    for report in assessment.nodes.iter_mut().flat_map(|node| &mut node.report) {
+        let told = reports().filter(|it| it.node_id == report.node_id);
+        let levels = told.map(|it| (it.cluster_level, it.supported_level)).max();
+        (report.cluster_level, report.supported_level) = levels.unwrap_or_default();
+    }
     assessment.add_alarms();
     assessment
 }

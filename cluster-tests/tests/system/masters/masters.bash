@@ -44,5 +44,5 @@ page() { curl -sS --noproxy '*' "http://$NODE/" | sed 's/<[^>]*>//g'; }
 # event FROM TO SECONDS: shows the kind of the status page's event for these masters, if it took at least that long.
 event() {
   page |
-    perl -nle "print qq(\$1, $3 s or more) if /([A-Z][a-z ]+): web went from $1 to $2(?:,| in) ([\d.]+) (\w+)/ && (\$3 eq 'ms' ? 0 : \$2) >= $3"
+    perl -nle "print qq(\$1, $3 s or more) if /([A-Z][a-z ]+): web went from $1 to $2\b(?:, ([\d.]+) (\w+))?/ && (\$3 eq 'ms' ? 0 : \$2) >= $3"
 }
