@@ -197,7 +197,8 @@ def test_late_direct_attempt_stays_in_flight_and_is_timed_from_its_start(node, d
 
 # The refusal of an attempt sent just before the deadline would arrive too late.
 @pytest.mark.parametrize("script", [{"fates": ["answer", "no leader"]}], ids=["held"])
-def test_late_no_is_not_followed_by_another_copy(node):
+def test_late_no_is_not_followed_by_another_copy(node, monkeypatch):
+    monkeypatch.setattr("holdfast._engine.http2.PROBE_TIMEOUT_SECONDS", NEVER)
     with Client(f"127.0.0.1:{node.server_address[1]}") as client:
         client.state.set(1, "key", b"opens the session")
         node.holds_for = expiring(1.5) - 0.09

@@ -138,7 +138,8 @@ def test_unreachable_cluster_definitely_applied_nothing():
 
 # An endpoint's error from before it fell silent may be the cause, so it is kept.
 # guarantee: three-outcomes
-def test_silence_does_not_hide_what_happened_before():
+def test_silence_does_not_hide_what_happened_before(monkeypatch):
+    monkeypatch.setattr("holdfast._engine.http2.PROBE_TIMEOUT_SECONDS", NEVER)
     with socket.create_server(("127.0.0.1", 0)) as node, ThreadPoolExecutor() as pool:
         client = Client(f"127.0.0.1:{node.getsockname()[1]}", deadline=expiring(1))
         reading = pool.submit(client.state.get, 1, "key")
