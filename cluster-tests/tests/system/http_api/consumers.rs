@@ -168,7 +168,9 @@ impl Consumer {
         loop {
             let line = tokio::time::timeout(HANG, self.process.lines.recv()).await.ok().flatten();
             let line = line.with_context(|| format!("{} does not get {key}", self.name))?;
-            let batch: Value = serde_json::from_str(&line)?;
+            let mut batch: Value = serde_json::from_str(&line)?;
+            // Each consumer gets this mark after its own reconnections.
+            batch["caught_up"].take();
             let revision = batch["revision"].as_str().context("a revision")?.parse()?;
             ensure!(
                 self.batches.keys().next_back() < Some(&revision),
