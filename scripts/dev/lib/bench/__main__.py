@@ -100,8 +100,9 @@ def measure(group: list[Row], releases: list[Release], seconds: float, rounds: i
         if first.work not in rows.NOT_IN_ETCD:
             cluster = stack.enter_context(clusters.etcd())
             etcd = Side(cluster, fill.etcd(cluster, first.size), ROOT / "python")
-        for _, alike in groupby(group, lambda row: (row.work, row.tasks)):
-            is_whole &= compare(list(alike), ours, etcd, seconds, rounds)
+        for (work, _), alike in groupby(group, lambda row: (row.work, row.tasks)):
+            peer = None if work in rows.NOT_IN_ETCD else etcd
+            is_whole &= compare(list(alike), ours, peer, seconds, rounds)
     return is_whole
 
 
