@@ -21,7 +21,7 @@ pub const VALUES_EXPIRED_PER_TICK_MAX: u64 = 512;
 pub const VALUES_EXPIRED_PER_ENTRY_MAX: u64 = 32;
 /// Number of rows after which one step of a delete by prefix stops. A step then takes a few milliseconds. A value's
 /// lifetime counts as a row, and so does each [`REMOVED_ROW_BYTES`] of its name and content.
-pub const PREFIX_ROWS_PER_STEP_MAX: u64 = 2048;
+pub const PREFIX_ROWS_PER_STEP_MAX: u64 = 1024;
 
 /// Shortest lease, in milliseconds. A shorter lease could lapse because of one lost packet.
 pub const LEASE_TTL_MS_MIN: u64 = 500;

@@ -11,7 +11,7 @@ impl State {
     /// Deletes the values whose keys begin with `prefix`, and returns their number. Works in a full cluster.
     ///
     /// A key that gets a new value after the delete has begun stays. One whose lifetime is only renewed is deleted. The
-    /// delete is not atomic: it takes a step for about 2,000 keys, and each step checks the fences and has the time-out.
+    /// delete is not atomic: it takes a step for about 1,000 keys, and each step checks the fences and has the time-out.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `NAME_EMPTY` if the prefix is empty, as `UNKNOWN_OBJECT` if the

@@ -201,7 +201,7 @@ async def test_a_delete_by_prefix_tells_its_count(own, client, object_id):
 @pytest.fixture
 def between_steps(client, object_id, monkeypatch):
     """Fills A with keys `k…` for two steps. Its result takes an action to run between them."""
-    for first in (0, 700, 1400):
+    for first in (0, 700):
         client.state.import_rows(
             [ValueRow(object_id, f"k{first + n:04}", b"1") for n in range(700)]
         )
@@ -219,9 +219,9 @@ def between_steps(client, object_id, monkeypatch):
 
 
 def test_a_delete_by_prefix_spares_what_is_written_meanwhile(client, object_id, between_steps):
-    between_steps(lambda: client.state.commit([Step.put(A, key, 2) for key in ("k2099", "knew")]))
-    assert client.state.delete_prefix(object_id, "k") == 2099
-    assert [item.name for item in client.state.list_state(object_id)] == ["k2099", "knew"]
+    between_steps(lambda: client.state.commit([Step.put(A, key, 2) for key in ("k1399", "knew")]))
+    assert client.state.delete_prefix(object_id, "k") == 1399
+    assert [item.name for item in client.state.list_state(object_id)] == ["k1399", "knew"]
 
 
 # guarantee: three-outcomes
@@ -233,7 +233,7 @@ def test_a_delete_by_prefix_that_fails_midway_says_so(client, object_id, between
     held = client.locks.hold("job", ttl=NEVER)
     remove = partial(client.removal.remove_object, object_id)
     between_steps({StaleFence: held.release, NotFound: remove, OutcomeUnknown: fail}[kind])
-    with pytest.raises(kind, match="after 2,048 values were deleted") as raised:
+    with pytest.raises(kind, match="after 1,024 values were deleted") as raised:
         client.state.with_fence(held.fence).object(*A).delete_prefix("k")
     assert raised.value.applied == Applied.UNKNOWN
-    assert kind is OutcomeUnknown or raised.value.fields["deleted"] == "2048"
+    assert kind is OutcomeUnknown or raised.value.fields["deleted"] == "1024"
