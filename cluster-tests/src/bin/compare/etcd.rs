@@ -265,6 +265,12 @@ impl Client {
         Ok(self.range(RangeRequest::of(key)).await?.kvs.pop().map(|found| found.value))
     }
 
+    /// Whether the node has a key, without asking a quorum.
+    pub(crate) async fn has_locally(&mut self, key: Vec<u8>) -> anyhow::Result<bool> {
+        let request = RangeRequest { serializable: true, ..RangeRequest::of(key) };
+        Ok(!self.range(request).await?.kvs.is_empty())
+    }
+
     /// Reads the values of all keys with this prefix, in one call.
     pub(crate) async fn list(
         &mut self,
@@ -275,6 +281,7 @@ impl Client {
             key: prefix.into(),
             range_end: end_of(prefix),
             sort_target: order as i32,
+            serializable: false,
         };
         Ok(self.range(request).await?.kvs.into_iter().map(|found| found.value))
     }

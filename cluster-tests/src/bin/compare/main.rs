@@ -74,7 +74,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 42] = [
+const ROWS: [Row; 43] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock handover", Kind::Lock),
@@ -107,6 +107,7 @@ const ROWS: [Row; 42] = [
     ("commit", "commit of two values", Kind::Rate(Workload::Commit, Clients::apart(64))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
+    ("get-local", "local get", Kind::Rate(Workload::GetLocal, Clients::apart(1))),
     ("get-busy", "get during writes", Kind::BusyGet(Clients::sharing(64))),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
     ("add", "add to one number", Kind::Rate(Workload::Add, Clients::apart(64))),

@@ -18,13 +18,14 @@ use crate::rates::{self, Clients, Workload};
 use crate::system::{NODES, System, value};
 use crate::{Kind, Plan, Row};
 
-pub(crate) const ROWS: [Row; 6] = [
+pub(crate) const ROWS: [Row; 7] = [
     ("put", "put", Kind::Rate(Workload::Put, Clients::apart(1))),
     ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(64))),
     ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(256))),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
     ("get", GET, Kind::Rate(Workload::Get, Clients::apart(1))),
     ("get", GET, Kind::Rate(Workload::Get, Clients::apart(64))),
+    ("get-local", "local get", Kind::Rate(Workload::GetLocal, Clients::apart(1))),
 ];
 /// Any replica of the bucket answers a read, without asking the others.
 const GET: &str = "get (not linearizable in NATS)";
@@ -155,7 +156,7 @@ async fn call(bucket: &Store, workload: Workload, client: u64, number: u64) -> a
         Workload::PutNew => Ok(bucket.put(rates::new_key(), value().into()).await.map(drop)?),
         Workload::CreateOnce => create(bucket, &rates::once_key(number), value()).await,
         // A replica that lags may answer that the key is absent. That counts as a read too.
-        Workload::Get => Ok(bucket.get(client.to_string()).await.map(drop)?),
+        Workload::Get | Workload::GetLocal => Ok(bucket.get(client.to_string()).await.map(drop)?),
         _ => bail!("NATS has no row for {workload:?}"),
     }
 }

@@ -78,6 +78,8 @@ pub(crate) enum Workload {
     Update(u64),
     /// Each client reads its own key, linearizably.
     Get,
+    /// The same from the leader's own state, without a quorum.
+    GetLocal,
     /// All clients try to create the same keys, in the same order.
     CreateOnce,
     /// All clients increment one shared counter.
@@ -302,6 +304,7 @@ async fn call(
         Workload::Commit => caller.commit([new_key(), client.to_string()], value()).await,
         Workload::Update(keys) => caller.put(&key(rand::random_range(0..keys)), value()).await,
         Workload::Get => caller.get(&client.to_string()).await,
+        Workload::GetLocal => caller.get_local(&client.to_string()).await,
         Workload::CreateOnce => caller.create(&once_key(number), value()).await,
         Workload::Add => caller.add_one("number").await,
     }

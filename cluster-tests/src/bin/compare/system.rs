@@ -287,6 +287,18 @@ impl Caller {
         Ok(())
     }
 
+    /// Like `get`, from the node's own state.
+    pub(crate) async fn get_local(&mut self, key: &str) -> anyhow::Result<()> {
+        let exists = match self {
+            Caller::Holdfast { client, object } => {
+                client.state().get_local(*object, key).await?.is_some()
+            }
+            Caller::Etcd(client) => client.has_locally(key.into()).await?,
+        };
+        ensure!(exists, "key {key} does not exist");
+        Ok(())
+    }
+
     pub(crate) async fn create(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
         match self {
             Caller::Holdfast { client, object } => {

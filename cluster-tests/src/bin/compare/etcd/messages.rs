@@ -47,6 +47,8 @@ pub(super) struct RangeRequest {
     pub(super) range_end: Vec<u8>,
     #[prost(int32, tag = "6")]
     pub(super) sort_target: i32,
+    #[prost(bool, tag = "7")]
+    pub(super) serializable: bool,
 }
 
 impl RangeRequest {
