@@ -125,11 +125,9 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     }
 }
 
-/// The number of worker threads: the number of cores minus one, which leaves a core for disk writes. More threads would
-/// only add wake-ups.
+/// The number of threads for consensus. Its work is mostly one chain of steps, so more than two only add wake-ups.
 fn workers() -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    processors.saturating_sub(1).max(1)
+    holdfast_node::process::client_threads().min(2)
 }
 
 /// Raises the limit of open files, and warns if it stays low.

@@ -1,4 +1,5 @@
-//! Injects faults into a run: crashed processes, cut or slow links, moved nodes, and slow or stalled disks.
+//! Injects faults into a run: crashed processes, cut or slow links, moved nodes, slow or stalled disks, and
+//! state machines that fall behind.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +61,7 @@ impl Nemesis<'_> {
         let other = nodes[(at + random.random_range(1..nodes.len())) % nodes.len()];
         let leader = world.leader().unwrap_or(victim);
         let lasts = lasts(random);
-        match random.random_range(0..112) {
+        match random.random_range(0..118) {
             0..18 => self.crash(victim, random),
             18..25 => self.crash(leader, random),
             // Simulate a failure of the leader's whole machine. Its connections are not closed, so followers notice the
@@ -93,6 +94,10 @@ impl Nemesis<'_> {
                 world.stall_disk(victim, Duration::from_millis(random.random_range(1000..6000)))
             }
             106..110 => plan.place(world, victim, random),
+            110..116 => {
+                let behind = if random.random_bool(0.7) { leader } else { victim };
+                world.stall_apply(behind, Duration::from_millis(random.random_range(20..400)));
+            }
             _ => world.heal(),
         }
     }

@@ -154,7 +154,7 @@ fn coordinates(class_name: &str) -> bool {
 }
 
 fn object_coordinates(view: View<'_>, namespace: &str, object: i64) -> bool {
-    matches!(values::class_of(view, namespace, object), Ok(Some(class)) if coordinates(&class))
+    matches!(values::class_of(view, namespace, object), Ok(Some(class)) if coordinates(class))
 }
 
 /// What the key of a row begins with.
@@ -251,8 +251,9 @@ impl<'a> Meter<'a> {
         {
             return (namespace, *coordinates);
         }
-        let class = self.owner(|view| values::class_of(view, &namespace, object));
-        let coordinates = class.is_some_and(|class| coordinates(&class));
+        let class =
+            |view: View<'_>| Ok(values::class_of(view, &namespace, object)?.map(coordinates));
+        let coordinates = self.owner(class).unwrap_or(false);
         self.last = Some((namespace.clone(), object, coordinates));
         (namespace, coordinates)
     }

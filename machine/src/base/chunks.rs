@@ -20,7 +20,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::Bytes;
-use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
+use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey, KeyBytes};
 use crate::base::fault::{Fault, spell_key};
 use crate::base::limits::OBJECT_BYTES_MAX;
 use crate::base::table::{Described, Table, Touched, Txn, Value, View};
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Hash {
 
 impl EncodeKey for Hash {
     type Owned = Hash;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         out.extend_from_slice(&self.0);
     }
 }

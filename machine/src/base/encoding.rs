@@ -22,6 +22,7 @@ use std::iter::repeat_n;
 
 use bincode::enc::write::SizeWriter;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::base::thousands::grouped;
 use crate::base::{Bytes, limits};
@@ -188,12 +189,15 @@ pub(crate) mod raw {
     }
 }
 
+/// An encoded key. A write looks a dozen keys up, so a key of the usual length is not allocated.
+pub(crate) type KeyBytes = SmallVec<[u8; 128]>;
+
 /// A key, or its leading parts. `Owned` is the key type that a table is declared with.
 pub(crate) trait EncodeKey {
     /// The type that decoding returns.
     type Owned;
     /// Appends the parts to `out`.
-    fn encode_key(&self, out: &mut Vec<u8>);
+    fn encode_key(&self, out: &mut KeyBytes);
 }
 
 /// A key that can be read back from its bytes.
@@ -204,7 +208,7 @@ pub(crate) trait DecodeKey: Sized {
 
 impl EncodeKey for u8 {
     type Owned = u8;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         out.push(*self);
     }
 }
@@ -217,7 +221,7 @@ impl DecodeKey for u8 {
 
 impl EncodeKey for u64 {
     type Owned = u64;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         out.extend_from_slice(&self.to_be_bytes());
     }
 }
@@ -230,7 +234,7 @@ impl DecodeKey for u64 {
 
 impl EncodeKey for i64 {
     type Owned = i64;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         (self.cast_unsigned() ^ (1 << 63)).encode_key(out);
     }
 }
@@ -253,7 +257,7 @@ impl std::fmt::Debug for ByteString {
 
 impl EncodeKey for &[u8] {
     type Owned = ByteString;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         Beginning(self).encode_key(out);
         out.extend_from_slice(&[0, 0]);
     }
@@ -281,7 +285,7 @@ pub(crate) struct Beginning<'a>(pub(crate) &'a [u8]);
 impl EncodeKey for Beginning<'_> {
     /// The start of a byte string is not a complete key part, so there is nothing to decode.
     type Owned = ();
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         for (nth, piece) in self.0.split(|byte| *byte == 0).enumerate() {
             if nth > 0 {
                 out.extend_from_slice(&[0, 0xff]);
@@ -293,21 +297,21 @@ impl EncodeKey for Beginning<'_> {
 
 impl EncodeKey for &i64 {
     type Owned = i64;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         (**self).encode_key(out);
     }
 }
 
 impl EncodeKey for &String {
     type Owned = String;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         self.as_str().encode_key(out);
     }
 }
 
 impl EncodeKey for &str {
     type Owned = String;
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         self.as_bytes().encode_key(out);
     }
 }
@@ -321,7 +325,7 @@ impl DecodeKey for String {
 
 impl<A: EncodeKey, B: EncodeKey> EncodeKey for (A, B) {
     type Owned = (A::Owned, B::Owned);
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         self.0.encode_key(out);
         self.1.encode_key(out);
     }
@@ -335,7 +339,7 @@ impl<A: DecodeKey, B: DecodeKey> DecodeKey for (A, B) {
 
 impl<A: EncodeKey, B: EncodeKey, C: EncodeKey> EncodeKey for (A, B, C) {
     type Owned = (A::Owned, B::Owned, C::Owned);
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         self.0.encode_key(out);
         self.1.encode_key(out);
         self.2.encode_key(out);
@@ -350,7 +354,7 @@ impl<A: DecodeKey, B: DecodeKey, C: DecodeKey> DecodeKey for (A, B, C) {
 
 impl<A: EncodeKey, B: EncodeKey, C: EncodeKey, D: EncodeKey> EncodeKey for (A, B, C, D) {
     type Owned = (A::Owned, B::Owned, C::Owned, D::Owned);
-    fn encode_key(&self, out: &mut Vec<u8>) {
+    fn encode_key(&self, out: &mut KeyBytes) {
         self.0.encode_key(out);
         self.1.encode_key(out);
         self.2.encode_key(out);
@@ -379,9 +383,9 @@ mod tests {
     use super::*;
 
     fn key(parts: impl EncodeKey) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = KeyBytes::new();
         parts.encode_key(&mut bytes);
-        bytes
+        bytes.into_vec()
     }
 
     #[test]

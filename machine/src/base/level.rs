@@ -19,7 +19,7 @@
 //! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
 //! | 6 | planned [`moves`](crate::moves) of change sources; [commits](crate::claimed) and keyed writes under a claim |
 //! | 7 | lists of [`fences`](crate::fences), and the memory of lost locks; lifetimes of values; [`commits`](crate::commits) of several values; the end of a lease after failed work |
-//! | 8 | fences of other namespaces; adds, kept lifetimes and deletes by prefix; the revision that created an object |
+//! | 8 | fences of other namespaces; adds, kept lifetimes and deletes by prefix; the revision that created an object; reads that are confirmed without heartbeats |
 //!
 //! # Invariants
 //!
@@ -73,6 +73,8 @@ pub const ADDS: u32 = 8;
 pub const PREFIX_DELETES: u32 = 8;
 /// The first level at which an object records the revision that created it.
 pub const OBJECT_REVISIONS: u32 = 8;
+/// The first level at which every node answers the leader's questions that confirm a read.
+pub const CONFIRM: u32 = 8;
 /// The *floor*: a node refuses peers that do not support this level, and takes no writes in a state below it.
 pub const PEER_MIN: u32 = 7;
 /// The highest level that this build can read and apply.

@@ -14,6 +14,12 @@ pub enum Plant {
     AcknowledgeBeforeSync,
     /// A leader answers reads without asking a quorum whether it still leads.
     ReadWithoutQuorum,
+    /// A voter still tells its old term for a while after it has voted in a later one.
+    TermPublishedLate,
+    /// An answer also confirms a read that arrived after its question.
+    ConfirmationTooOld,
+    /// A read waits for the leader's applied index, which can be behind a follower's.
+    ReadAtAppliedIndex,
     /// Some revisions never reach watchers.
     SkipEvent,
     /// A write is accepted even if its fencing token is stale.

@@ -15,16 +15,16 @@
 //! - A prefix is never reused for another table. `docs/internals/formats.md` lists the prefixes.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::base::Bytes;
 use crate::base::chunks::Hash;
-use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey};
+use crate::base::encoding::{self, CodecError, DecodeKey, EncodeKey, KeyBytes};
 use crate::base::fault::{Fault, spell_key};
 use crate::base::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
 use crate::base::map::Rows;
@@ -77,8 +77,8 @@ pub(crate) struct View<'a> {
 /// A transaction for one step, such as applying a request. The step's writes are either all kept or all undone.
 pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
-    /// The previous and current value of each touched row.
-    touched: BTreeMap<Bytes, Touched>,
+    /// The writes in their order. Most steps have only a few.
+    touched: SmallVec<[(Bytes, Touched); 4]>,
     /// The contents of the object chunks in the current request, including chunks that are already stored.
     bodies: BTreeMap<Hash, Bytes>,
     /// The cluster clock, in milliseconds.
@@ -103,7 +103,7 @@ pub(crate) struct Touched {
 
 impl<'a> Txn<'a> {
     pub(crate) fn new(rows: &'a mut Rows, clock_ms: u64, wall_ms: u64, revision: u64) -> Self {
-        let (touched, bodies) = (BTreeMap::new(), BTreeMap::new());
+        let (touched, bodies) = (SmallVec::new(), BTreeMap::new());
         Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0, level: 0 }
     }
 
@@ -119,15 +119,24 @@ impl<'a> Txn<'a> {
 
     /// Commits the step. Returns the changed rows in key order, and the chunks that were passed to `keep_body`.
     pub(crate) fn finish(
-        self,
+        mut self,
     ) -> (impl Iterator<Item = (Bytes, Touched)> + use<>, BTreeMap<Hash, Bytes>) {
+        // The sort is stable, so the writes of one row keep their order.
+        self.touched.sort_by(|one, other| one.0.cmp(&other.0));
+        self.touched.dedup_by(|(key, later), (first_key, first)| {
+            let is_same = key == first_key;
+            if is_same {
+                first.after = later.after.take();
+            }
+            is_same
+        });
         let changed = self.touched.into_iter().filter(|(_, row)| row.before != row.after);
         (changed, self.bodies)
     }
 
     /// Ends the step and reverts all its writes.
     pub(crate) fn undo(self) {
-        for (key, row) in self.touched {
+        for (key, row) in self.touched.into_iter().rev() {
             self.rows.restore(key, row.before);
         }
     }
@@ -148,12 +157,7 @@ impl<'a> Txn<'a> {
     }
 
     fn touch(&mut self, key: Bytes, before: Option<Bytes>, after: Option<Bytes>) {
-        match self.touched.entry(key) {
-            Entry::Vacant(entry) => {
-                entry.insert(Touched { before, after });
-            }
-            Entry::Occupied(mut entry) => entry.get_mut().after = after,
-        }
+        self.touched.push((key, Touched { before, after }));
     }
 }
 
@@ -184,7 +188,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
 
     /// Encodes a key as it is stored in the map, including the table's prefix byte.
     pub(crate) fn key(&self, key: impl EncodeKey<Owned = K>) -> Vec<u8> {
-        self.bytes(&key)
+        self.bytes(&key).into_vec()
     }
 
     /// The value of a row, if there is one.
@@ -210,13 +214,13 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         let key = self.bytes(&key);
         let value = V::encode(value)
             .map_err(|source| Fault::UnstorableRow { key: spell_key(&key), source })?;
-        txn.put(key.into(), value);
+        txn.put(key.as_slice().into(), value);
         Ok(())
     }
 
     /// Removes a row. Returns false if it does not exist.
     pub(crate) fn delete(&self, txn: &mut Txn<'_>, key: impl EncodeKey<Owned = K>) -> bool {
-        txn.delete(&self.bytes(&key))
+        self.rows(txn.view()) > 0 && txn.delete(&self.bytes(&key))
     }
 
     /// Removes rows whose keys begin with `leading`, and subtracts them from the budget `rows`. If some of the budget
@@ -325,8 +329,8 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         })
     }
 
-    fn bytes(&self, key: &impl EncodeKey) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(64);
+    fn bytes(&self, key: &impl EncodeKey) -> KeyBytes {
+        let mut bytes = KeyBytes::new();
         bytes.push(self.prefix);
         key.encode_key(&mut bytes);
         bytes
@@ -336,7 +340,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
 impl<R: DecodeKey, V: Value> Table<(String, R), V> {
     /// The distinct namespaces (first key parts), in order. Each namespace costs one lookup, regardless of its size.
     pub(crate) fn namespaces(&self, view: View<'_>) -> impl Iterator<Item = Result<String, Fault>> {
-        let mut from = Some(vec![self.prefix]);
+        let mut from = Some(KeyBytes::from_slice(&[self.prefix]));
         std::iter::from_fn(move || {
             let start = from.take()?;
             let (key, _) = between(view, Bound::Included(&start), behind(&[self.prefix])).next()?;
@@ -353,7 +357,7 @@ impl<R: DecodeKey, V: Value> Table<(String, R), V> {
 fn rows_between<'a, K: DecodeKey, V: Value>(
     view: View<'a>,
     start: Bound<&[u8]>,
-    end: Bound<Vec<u8>>,
+    end: Bound<KeyBytes>,
 ) -> impl Iterator<Item = Result<(K, V::At<'a>), Fault>> + use<'a, K, V> {
     between(view, start, end)
         .map(|(key, value)| Ok((decode_key(key)?, decode_value::<V>(key, value)?)))
@@ -362,9 +366,9 @@ fn rows_between<'a, K: DecodeKey, V: Value>(
 fn between<'a>(
     view: View<'a>,
     start: Bound<&[u8]>,
-    end: Bound<Vec<u8>>,
+    end: Bound<KeyBytes>,
 ) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
-    view.rows.range((start, end.as_ref().map(Vec::as_slice)))
+    view.rows.range((start, end.as_ref().map(KeyBytes::as_slice)))
 }
 
 fn decode_key<K: DecodeKey>(key: &[u8]) -> Result<K, Fault> {
@@ -377,8 +381,8 @@ fn decode_key<K: DecodeKey>(key: &[u8]) -> Result<K, Fault> {
 }
 
 /// Returns the upper bound for a range scan over all keys that begin with `leading`.
-fn behind(leading: &[u8]) -> Bound<Vec<u8>> {
-    let mut end = leading.to_vec();
+fn behind(leading: &[u8]) -> Bound<KeyBytes> {
+    let mut end = KeyBytes::from_slice(leading);
     while let Some(last) = end.pop() {
         if last < 0xff {
             end.push(last + 1);
@@ -564,8 +568,8 @@ mod tests {
 
     #[test]
     fn a_table_ends_where_the_next_begins() {
-        assert_eq!(behind(&[1, 2]), Bound::Excluded(vec![1, 3]));
-        assert_eq!(behind(&[1, 0xff]), Bound::Excluded(vec![2]));
+        assert_eq!(behind(&[1, 2]), Bound::Excluded(vec![1, 3].into()));
+        assert_eq!(behind(&[1, 0xff]), Bound::Excluded(vec![2].into()));
         assert_eq!(behind(&[0xff, 0xff]), Bound::Unbounded);
     }
 

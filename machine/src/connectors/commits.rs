@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::encoding::{EncodeKey as _, raw};
+use crate::base::encoding::{EncodeKey as _, KeyBytes, raw};
 use crate::base::fault::{Fault, Stop};
 use crate::base::limits::{COMMIT_ADDS_MAX, COMMIT_BYTES_MAX, COMMIT_STEPS_MAX};
 use crate::base::operation::{Context, Operation};
@@ -217,9 +217,9 @@ impl Operation for Command {
         Some(match &step.object {
             Object::Id(id) => values::item_key((namespace, *id, name)),
             Object::Named { name: object, class_name } => {
-                let mut key = Vec::new();
+                let mut key = KeyBytes::new();
                 (namespace, (object, class_name), name).encode_key(&mut key);
-                key
+                key.into_vec()
             }
         })
     }

@@ -17,8 +17,8 @@
 //! - On the follower, `grpc/peer/service.rs` passes it to `Inbox::append`. That refuses an append that has a gap, and
 //!   waits briefly for disk space. If the leader contradicts a committed entry, the node stops
 //!   (`replication/committed.rs`). openraft then checks the term and the previous entry, and answers after the sync.
-//! - `Appends::answer` pairs the answer with its append, and notes it in `tracker/progress.rs` and
-//!   `tracker/read_index.rs`. openraft commits the entry once a quorum has it, and `storage/machine.rs` applies it.
+//! - `Appends::answer` pairs the answer with its append, and notes it in `tracker/progress.rs`.
+//!   openraft commits the entry once a quorum has it, and `storage/machine.rs` applies it.
 //! - Followers learn of the commit with the next entry, or from an empty append (`tracker/notices.rs`).
 //!
 //! Heartbeats are empty appends on another connection (`replication/heartbeats.rs`), so no transfer delays them.
@@ -50,10 +50,11 @@
 //! Linearizable reads use ReadIndex (section 6.4), and never a lease.
 //!
 //! - `request/read.rs` gathers the waiting reads into one round. A follower asks the leader for the round's index.
-//! - The leader notes the time, and asks openraft for the read index, which makes openraft send heartbeats.
-//! - **The read is confirmed in `tracker/read_index.rs`**, by `ReadIndex::after`: a quorum must have accepted appends
-//!   of that index's term that were sent after the noted time. openraft's own confirmation is not enough, because
-//!   our heartbeats do not wait for each other, and it may take a late answer for a new one.
+//! - **The read is confirmed in `replication/confirm.rs`**, without openraft. The leader notes its commit index, and
+//!   then asks just enough voters for their term (`replication/lines.rs`). A follower that asks for the index has
+//!   already named its own term, so among three voters nobody else is asked.
+//! - A voter answers from `storage/log.rs`, which knows a new term before the node acts in it. `tracker/answers.rs`
+//!   counts only answers that name the leader's term, to questions that are newer than the read.
 //! - The node that has the reads waits until it has applied that index (`storage/applied.rs`), and answers from its
 //!   own state.
 //!
@@ -70,7 +71,7 @@
 //!
 //! The first two rows and the confirmation of reads protect safety. The other rows only delay or drop messages.
 //! We also change messages in two ways: we end openraft's lease on a leader early, and `replication/heartbeats.rs` gives
-//! it late answers as new ones. Both would break openraft's own reads, which is why `ReadIndex` confirms ours.
+//! it late answers as new ones. Both would break openraft's own reads, which is why `replication/confirm.rs` confirms ours.
 //! "Corrections to openraft" in `docs/internals/design.md` has the smaller differences.
 //!
 //! # Layers

@@ -12,12 +12,12 @@
 //! - A request whose condition fails gets that answer, even if the state has no space for its values.
 //! - No acknowledgement is sent after a sync has failed on this node.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use holdfast_machine::{Admission, Entry, Refusal, Request, Response, State, limits};
+use holdfast_machine::{Admission, Entry, Request, Response, State, limits};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -191,7 +191,8 @@ impl Proposer {
     }
 }
 
-type KeysInFlight = Arc<Mutex<HashMap<Vec<u8>, usize>>>;
+/// The keys that recent entries touch, each with the number of its last entry, as in [`Counters`].
+type KeysInFlight = Arc<Mutex<HashMap<Vec<u8>, u64>>>;
 
 struct Worker {
     raft: Raft,
@@ -210,7 +211,6 @@ struct Worker {
 struct Open {
     requests: Vec<Request>,
     answers: Vec<oneshot::Sender<Attempt>>,
-    keys: Vec<Vec<u8>>,
     admitted: Vec<Admitted>,
     attempts: Vec<OnlyAttempt>,
     /// Requests that go back into the queue once the entry is applied.
@@ -219,68 +219,99 @@ struct Open {
     bytes: usize,
 }
 
+/// The state in which the requests of one entry are admitted, and two counts that were read before it.
+struct Basis {
+    /// The state has all entries up to this number.
+    committed: u64,
+    /// See [`Quota::landed`].
+    landed: u64,
+    state: State,
+}
+
+impl Open {
+    fn with_capacity(requests: usize) -> Open {
+        Open {
+            requests: Vec::with_capacity(requests),
+            answers: Vec::with_capacity(requests),
+            admitted: Vec::with_capacity(requests),
+            ..Open::default()
+        }
+    }
+}
+
 impl Worker {
     async fn run(self, mut queue: mpsc::Receiver<Pending>) {
-        let mut next: Option<Pending> = None;
+        let mut waiting = VecDeque::new();
         loop {
-            let first = match next.take() {
-                Some(pending) => pending,
-                None => match queue.recv().await {
-                    Some(pending) => pending,
-                    None => return,
-                },
-            };
+            if waiting.is_empty() {
+                let Some(first) = queue.recv().await else { return };
+                waiting.push_back(first);
+            }
             let permit = Arc::clone(&self.in_flight).acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
             // Other tasks of this node may be about to queue requests. Yield, so that those can join this entry.
             runtime::yield_now().await;
+            let room = limits::REQUESTS_PER_ENTRY_MAX - waiting.len();
+            waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
             let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
-                reject_all(first, &mut queue);
+                let failed =
+                    Failed::not_proposed(NotProposed::NotLeader, "this node is not the leader");
+                fail_all(waiting.drain(..).map(|pending| pending.answer), &failed);
                 continue;
             };
-            let mut open = Open::default();
-            self.admit(first, &mut open);
-            while open.requests.len() < limits::REQUESTS_PER_ENTRY_MAX
-                && open.bytes < limits::BATCH_BYTES_MAX
-            {
-                let Ok(pending) = queue.try_recv() else { break };
-                // A request that would make a non-empty entry exceed the size limit starts the next entry instead.
-                let bytes = pending.request.encoded_len_hint();
-                if !open.requests.is_empty() && open.bytes + bytes > limits::BATCH_BYTES_MAX {
-                    next = Some(pending);
-                    break;
-                }
-                self.admit(pending, &mut open);
-            }
+            let open = self.pack(&mut waiting);
             if !open.requests.is_empty() || !open.postponed.is_empty() {
                 self.propose(open, &epoch, permit).await;
             }
         }
     }
 
-    fn admit(&self, mut pending: Pending, open: &mut Open) {
+    /// Admits waiting requests until the entry is full. The state is read once, and only now: each request must see
+    /// the writes that were acknowledged before it arrived.
+    fn pack(&self, waiting: &mut VecDeque<Pending>) -> Open {
+        let (committed, landed) =
+            (self.counters.committed.load(Ordering::Acquire), self.quota.landed());
+        locked(&self.keys_in_flight).retain(|_, entry| *entry > committed);
+        let basis = Basis { committed, landed, state: self.applied.state() };
+        let mut open = Open::with_capacity(waiting.len());
+        // A request that would make a non-empty entry exceed the size limit starts the next entry instead.
+        while let Some(pending) = waiting.pop_front_if(|next| {
+            let bytes = open.bytes + next.request.encoded_len_hint();
+            open.requests.is_empty() || bytes <= limits::BATCH_BYTES_MAX
+        }) {
+            self.admit(pending, &basis, &mut open);
+        }
+        open
+    }
+
+    fn admit(&self, mut pending: Pending, basis: &Basis, open: &mut Open) {
         if pending.answer.is_closed() {
             // Drop the request, because its caller has stopped waiting. The caller can still retry it.
             return;
         }
         // No read barrier is needed if two conditions hold. First, a quorum has committed an entry proposed after the
         // request arrived. Second, no write that the request depends on is in flight just before the state is read.
-        let is_confirmed = self.counters.committed.load(Ordering::Relaxed) > pending.entries_before
-            && is_quiet(&self.keys_in_flight, &pending.request);
-        let state = self.applied.state();
-        match state.admit(&mut pending.request) {
-            Admission::Refuse(refusal) => self.answer(pending.answer, Err(refusal)),
+        let is_confirmed = |pending: &Pending| {
+            basis.committed > pending.entries_before
+                && is_quiet(&self.keys_in_flight, basis.committed, &pending.request)
+        };
+        match basis.state.admit(&mut pending.request) {
+            Admission::Refuse(refusal) => {
+                let revision = basis.state.header().revision;
+                // It is fine if the caller is gone: a refusal changes nothing.
+                let _ = pending.answer.send(Ok(Response { revision, outcome: Err(refusal) }));
+            }
             Admission::AnswerNow(response) => {
                 // It is fine if the caller is gone: the outcome stays stored for a retry.
                 let _ = pending.answer.send(Ok(response));
             }
-            Admission::Answer(response) if is_confirmed => {
+            Admission::Answer(response) if is_confirmed(&pending) => {
                 // It is fine if the caller is gone: nothing was written.
                 let _ = pending.answer.send(Ok(response));
             }
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
-            Admission::Answer(response) => self.fit(pending, Some(response), &state, open),
-            Admission::Propose => self.fit(pending, None, &state, open),
+            Admission::Answer(response) => self.fit(pending, Some(response), basis, open),
+            Admission::Propose => self.fit(pending, None, basis, open),
         }
     }
 
@@ -288,11 +319,16 @@ impl Worker {
     ///
     /// A request that fails in `state` needs no space, but an earlier write may still make it succeed. So it is judged
     /// again once this entry is applied.
-    fn fit(&self, mut pending: Pending, known: Option<Response>, state: &State, open: &mut Open) {
+    fn fit(&self, mut pending: Pending, known: Option<Response>, basis: &Basis, open: &mut Open) {
+        let state = &basis.state;
+        let used = || {
+            let used = Used::of(state);
+            Used { bytes: used.bytes + (self.quota.landed() - basis.landed), ..used }
+        };
         let admit = |demand: Demand<'_>| {
             let reserved =
                 |purpose, namespace: &str| self.applied.state().reserved(purpose, namespace);
-            self.quota.admit(demand, || Used::of(&self.applied.state()), reserved)
+            self.quota.admit(demand, used, reserved)
         };
         let mut admitted = admit(Demand::of(&pending.request, state));
         if admitted.is_err() {
@@ -313,31 +349,16 @@ impl Worker {
             Err(refused) => {
                 self.quota.count(&refused);
                 let failed = Failed::not_proposed(NotProposed::NoRoom(refused.no_room), refused);
-                return fail_all(vec![pending.answer], &failed);
+                return fail_all([pending.answer], &failed);
             }
         }
-        let touched = pending.request.touches();
-        if !touched.is_empty() {
-            let mut keys = locked(&self.keys_in_flight);
-            for key in &touched {
-                *keys.entry(key.clone()).or_default() += 1;
-            }
-            open.keys.extend(touched);
-        }
+        let entry = self.counters.entries.load(Ordering::Relaxed) + 1;
+        let touched = pending.request.touches().into_iter().map(|key| (key, entry));
+        locked(&self.keys_in_flight).extend(touched);
         open.bytes += pending.request.encoded_len_hint() + state.displaced_bytes(&pending.request);
         open.requests.push(pending.request);
         open.attempts.extend(pending.only);
         open.answers.push(pending.answer);
-    }
-
-    fn answer(
-        &self,
-        answer: oneshot::Sender<Attempt>,
-        outcome: Result<holdfast_machine::Reply, Refusal>,
-    ) {
-        let revision = self.applied.state().header().revision;
-        // It is fine if the caller is gone: a refusal changes nothing.
-        let _ = answer.send(Ok(Response { revision, outcome }));
     }
 
     /// Waits for a quorum to confirm the leader, and then tries to answer without an entry. No entry is needed if the
@@ -347,10 +368,13 @@ impl Worker {
         let reads = self.reads.clone();
         let applied = Arc::clone(&self.applied);
         let keys_in_flight = Arc::clone(&self.keys_in_flight);
-        let requeue = self.requeue.clone();
+        let (counters, requeue) = (Arc::clone(&self.counters), self.requeue.clone());
+        let leader = self.lead.borrow().leader.clone();
         runtime::spawn(async move {
-            if reads.barrier_here().await
-                && is_quiet(&keys_in_flight, &pending.request)
+            if let Leader::Me(epoch) = leader
+                && reads.barrier_here(&epoch).await
+                && let committed = counters.committed.load(Ordering::Acquire)
+                && is_quiet(&keys_in_flight, committed, &pending.request)
                 && let Admission::Answer(response) = applied.state().admit(&mut pending.request)
             {
                 // It is fine if the caller is gone: nothing was written.
@@ -366,7 +390,7 @@ impl Worker {
     }
 
     async fn propose(&self, open: Open, epoch: &Epoch, permit: OwnedSemaphorePermit) {
-        let Open { requests, answers, keys, admitted, attempts, postponed, .. } = open;
+        let Open { requests, answers, admitted, attempts, postponed, .. } = open;
         let number = self.counters.entries.fetch_add(1, Ordering::Relaxed) + 1;
         self.counters.requests.fetch_add(requests.len() as u64, Ordering::Relaxed);
         let entry = Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests };
@@ -375,13 +399,11 @@ impl Worker {
             Err(error) => {
                 fail_all(answers, &Failed::not_proposed(NotProposed::Overloaded, error));
                 resume(&self.requeue, postponed, false);
-                forget(&self.keys_in_flight, keys);
                 return;
             }
         };
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = self.raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
-        let keys_in_flight = Arc::clone(&self.keys_in_flight);
         let (counters, requeue) = (Arc::clone(&self.counters), self.requeue.clone());
         runtime::spawn(async move {
             let outcome = match sent {
@@ -390,17 +412,16 @@ impl Worker {
                 }
                 Err(fatal) => Err(Failed::Unknown(fatal.to_string())),
             };
-            drop((permit, admitted, attempts));
-            forget(&keys_in_flight, keys);
             let replies = outcome.and_then(|result| {
                 result.map(|response| response.data.0).map_err(|error| failed(&error))
             });
+            if replies.is_ok() {
+                counters.committed.fetch_max(number, Ordering::Release);
+            }
+            drop((admitted, attempts, permit));
             resume(&requeue, postponed, replies.is_ok());
             match replies {
-                Ok(replies) => {
-                    counters.committed.fetch_max(number, Ordering::Relaxed);
-                    acknowledge(answers, replies);
-                }
+                Ok(replies) => acknowledge(answers, replies),
                 Err(failed) => fail_all(answers, &failed),
             }
         });
@@ -439,38 +460,17 @@ fn failed(error: &ClientWriteError<crate::raft::types::TypeConfig>) -> Failed {
     }
 }
 
-/// Rejects all waiting requests, because this node is not the leader.
-fn reject_all(first: Pending, queue: &mut mpsc::Receiver<Pending>) {
-    let failed = Failed::not_proposed(NotProposed::NotLeader, "this node is not the leader");
-    let mut rejected = vec![first.answer];
-    while let Ok(pending) = queue.try_recv() {
-        rejected.push(pending.answer);
-    }
-    fail_all(rejected, &failed);
-}
-
-fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
+fn fail_all(answers: impl IntoIterator<Item = oneshot::Sender<Attempt>>, failed: &Failed) {
     for answer in answers {
         // It is fine if the caller has given up: the caller already treats the outcome as unknown.
         let _ = answer.send(Err(failed.clone()));
     }
 }
 
-/// Whether no write in flight touches a key that the request depends on. Only then may the request skip the log.
-fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
-    let keys_in_flight = locked(keys_in_flight);
-    let relies_on = request.relies_on();
-    relies_on.is_some_and(|keys| !keys.iter().any(|key| keys_in_flight.contains_key(key)))
-}
-
-fn forget(keys_in_flight: &KeysInFlight, keys: Vec<Vec<u8>>) {
-    let mut counts = locked(keys_in_flight);
-    for key in keys {
-        if let Some(count) = counts.get_mut(&key) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&key);
-            }
-        }
-    }
+/// Whether no entry after the `committed` one touches a key that the request depends on. Only then may the request skip
+/// the log. An entry that has failed counts as in flight until a later one is committed.
+fn is_quiet(keys_in_flight: &KeysInFlight, committed: u64, request: &Request) -> bool {
+    let Some(keys) = request.relies_on() else { return false };
+    let last_entries = locked(keys_in_flight);
+    keys.iter().all(|key| last_entries.get(key).is_none_or(|entry| *entry <= committed))
 }

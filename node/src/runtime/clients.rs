@@ -18,11 +18,11 @@ thread_local! {
 pub(crate) struct ClientThreads(Option<Runtime>);
 
 impl ClientThreads {
-    /// Starts as many threads as the current runtime has.
+    /// Starts the threads. The current runtime is that of consensus.
     pub(crate) fn start() -> io::Result<ClientThreads> {
         let consensus = Handle::current();
         let runtime = Builder::new_multi_thread()
-            .worker_threads(consensus.metrics().num_workers())
+            .worker_threads(super::process::client_threads())
             .thread_name("clients")
             .on_thread_start(move || CONSENSUS.with(|it| _ = it.get_or_init(|| consensus.clone())))
             .enable_all()

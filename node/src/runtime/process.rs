@@ -1,4 +1,4 @@
-//! Process-level helpers for the program that runs a node: counting dropped log lines, and restarting.
+//! Process-level helpers for the program that runs a node: sizing threads, counting dropped log lines, and restarting.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -6,6 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, io};
 
 static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// The number of threads for the client port: one for each core, except one that is left for disk writes.
+pub fn client_threads() -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    processors.saturating_sub(1).max(1)
+}
 
 /// Counts a log line that could not be written, for `holdfast_log_lines_dropped_total`.
 pub fn count_dropped_log_line() {

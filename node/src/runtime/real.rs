@@ -5,6 +5,7 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 pub(crate) use openraft_rt_tokio::TokioRuntime as Base;
 pub(crate) use tokio::select;
 use tokio::sync::oneshot;
@@ -82,8 +83,12 @@ fn period_end(elapsed: Duration, period: Duration) -> Duration {
 }
 
 /// The future's result, or `None` once the deadline has passed.
-pub(crate) async fn until<F: Future>(deadline: Instant, future: F) -> Option<F::Output> {
-    tokio::time::timeout_at(deadline, future).await.ok()
+pub(crate) fn until<F: Future>(
+    deadline: Instant,
+    future: F,
+) -> impl Future<Output = Option<F::Output>> {
+    // An `async fn` would have room for `future` twice.
+    tokio::time::timeout_at(deadline, future).map(Result::ok)
 }
 
 pub(crate) fn now() -> Instant {
@@ -100,7 +105,6 @@ pub(crate) fn wall_ms() -> u64 {
 mod tests {
     use std::sync::mpsc;
 
-    use futures::FutureExt as _;
     use tokio::runtime::{Builder, Runtime};
 
     use super::*;

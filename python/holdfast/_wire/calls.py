@@ -78,7 +78,7 @@ DELETE_STATE_PREFIX = Call("State", "DeleteStatePrefix", state_pb2.DeleteStatePr
 EDIT_STATE = Call("State", "EditState", state_pb2.EditStateRequest, state_pb2.EditStateResponse)
 COMMIT_STATE = Call("State", "CommitState", state_pb2.CommitStateRequest, state_pb2.CommitStateResponse)
 LIST_OBJECTS = Call("State", "ListObjects", state_pb2.ListObjectsRequest, state_pb2.ListObjectsResponse, by_itself=True)
-LIST_STATE = Call("State", "ListState", state_pb2.ListStateRequest, state_pb2.ListStateResponse, by_itself=True)
+LIST_STATE = Call("State", "ListState", state_pb2.ListStateRequest, state_pb2.ListStateResponse)
 EXPORT = StreamCall("State", "Export", state_pb2.ExportRequest, state_pb2.ExportResponse)
 IMPORT = Call("State", "Import", state_pb2.ImportRequest, state_pb2.ImportResponse, by_itself=True)
 

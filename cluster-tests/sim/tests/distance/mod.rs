@@ -118,10 +118,60 @@ fn a_late_answer_does_not_confirm_a_later_read() {
         let (leader, _) = settled_leader(world).await;
         place(world, &[leader], FARTHEST);
         sim::sleep(ms(1_000)).await;
-        // Heartbeat answers keep arriving, but the read must wait for a heartbeat that was sent after the read began.
+        // The answers to earlier reads keep arriving, but each read must wait for a question of its own.
+        for _ in 0..20 {
+            let earlier = Arc::clone(world);
+            sim::spawn(async move { drop(read_times(&earlier, leader, 1).await) });
+            sim::sleep(ms(20)).await;
+        }
+        let took = read_times(world, leader, 1).await[0];
+        assert!(took >= FARTHEST, "{took:?}");
+    });
+}
+
+/// How long each of `count` reads in a row takes at a node, shortest first.
+async fn read_times(world: &Arc<World>, node: u64, count: usize) -> Vec<Duration> {
+    let mut times = Vec::new();
+    for _ in 0..count {
         let began = sim::now();
-        world.read(leader, false, ms(10_000)).await.unwrap();
-        assert!(sim::now() - began >= FARTHEST, "{:?}", sim::now() - began);
+        world.read(node, false, ms(10_000)).await.unwrap();
+        times.push(sim::now() - began);
+    }
+    times.sort();
+    times
+}
+
+#[test]
+fn reads_go_around_a_voter_that_becomes_slow_or_silent() {
+    // Behind a wall, a busy line cannot get its own connection.
+    for (nth, is_silent, is_walled) in
+        [(1, false, false), (2, false, true), (1, true, true), (2, true, false)]
+    {
+        story(3, async |world| {
+            let (leader, _) = settled_leader(world).await;
+            sim::sleep(ms(1_000)).await;
+            let followers = Vec::from_iter((1..=3).filter(|id| *id != leader));
+            followers.iter().filter(|_| is_walled).for_each(|id| world.wall(leader, *id));
+            let before = read_times(world, leader, 200).await[100];
+            match is_silent {
+                true => switch_off(world, followers[nth - 1]),
+                false => place(world, &[followers[nth - 1]], FARTHEST),
+            }
+            let times = read_times(world, leader, 200).await;
+            assert!(times[100] < before + ms(1), "{:?} after {before:?}", times[100]);
+            assert!(times[199] < FARTHEST / 2, "{:?}", times[199]);
+        });
+    }
+}
+
+#[test]
+fn a_follower_of_three_reads_in_one_round_trip() {
+    story(3, async |world| {
+        let (leader, _) = settled_leader(world).await;
+        place(world, &[leader], ms(100));
+        sim::sleep(ms(2_000)).await;
+        let median = read_times(world, leader % 3 + 1, 9).await[4];
+        assert!((ms(100)..ms(150)).contains(&median), "{median:?}");
     });
 }
 

@@ -13,8 +13,7 @@ use tonic::Code;
 use super::{add, audited, key_of, new_node, text};
 use crate::support::wire::Wire;
 
-const PEER_CALLS: &str =
-    "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Digest Space";
+const PEER_CALLS: &str = "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Confirm Digest Space";
 
 async fn all_refused(cluster: &Cluster, wire: Wire, why: &str) -> anyhow::Result<()> {
     for call in PEER_CALLS.split(' ') {

@@ -390,7 +390,7 @@ pub(crate) fn import_object(
     let named = Named::new(txn, name, class_name);
     if let Some(found) = OBJECTS.get(txn.view(), (namespace, id))? {
         let is_same = (&found.name, &found.class_name) == (&named.name, &named.class_name);
-        let clash = || Clash(describe::spell_object(id, &found.name, &found.class_name));
+        let clash = || Clash(describe::spell_object(id, found.name, found.class_name));
         return Ok(if is_same { Ok(false) } else { Err(clash()) });
     }
     if let Some(other) = OBJECT_IDS.get(txn.view(), (namespace, name, class_name))? {
@@ -495,7 +495,7 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
         let ((namespace, object), named) = row?;
         let id = object.cast_unsigned();
         let named = named.ok_or(Fault::Contradiction { what: "no row for object", id })?;
-        let Named { name, class_name, .. } = named;
+        let (name, class_name) = (named.name.to_owned(), named.class_name.to_owned());
         Ok(Event::ObjectCreated { namespace, object, name, class_name })
     });
     object.or_else(|| creators::event(key, value)).or_else(|| {

@@ -64,7 +64,11 @@ pub fn object_id(
 /// An object by its id, even while it is being removed.
 pub fn object(state: &State, namespace: &str, id: i64) -> Result<Option<Object>, Fault> {
     let named = OBJECTS.get(state.view(), (namespace, id))?;
-    Ok(named.map(|Named { name, class_name, .. }| Object { id, name, class_name }))
+    Ok(named.map(|Named { name, class_name, .. }| Object {
+        id,
+        name: name.into(),
+        class_name: class_name.into(),
+    }))
 }
 
 /// The revision that created or imported an object; 0 if the object does not exist, or is older than feature level 8.
@@ -126,7 +130,7 @@ pub fn list_objects(
             page.more = true;
             break;
         }
-        page.items.push(Object { id, name, class_name });
+        page.items.push(Object { id, name: name.into(), class_name: class_name.into() });
     }
     Ok(page)
 }

@@ -47,6 +47,7 @@ fn free_name(txn: &mut Txn<'_>, namespace: &str, id: i64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "no row for object", id: id.cast_unsigned() };
     let Named { name, class_name, .. } =
         OBJECTS.get(txn.view(), (namespace, id))?.ok_or(missing)?;
+    let (name, class_name) = (name.to_owned(), class_name.to_owned());
     let key = (namespace, name.as_str(), class_name.as_str());
     if OBJECT_IDS.get(txn.view(), key)? == Some(id) {
         OBJECT_IDS.delete(txn, key);

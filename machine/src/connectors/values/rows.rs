@@ -11,7 +11,7 @@ use crate::base::table::{Described, Table, Txn, Value, View};
 use crate::base::{Bytes, level, limits, removing};
 
 /// Objects by namespace and id.
-pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
+pub(super) const OBJECTS: Table<(String, i64), Named<'static>> = Table::new(0x20, "object");
 /// Object ids, keyed by namespace, object name and class.
 pub(crate) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
 /// Items by namespace, object and name.
@@ -27,23 +27,23 @@ pub(crate) type ItemKey<'a> = (&'a str, i64, &'a str);
 
 /// An object's row. Never changes.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Named {
-    pub(super) name: String,
-    pub(super) class_name: String,
+pub(super) struct Named<'a> {
+    pub(super) name: &'a str,
+    pub(super) class_name: &'a str,
     /// The revision that created or imported the row; 0 if that happened below [`level::OBJECT_REVISIONS`].
     #[serde(skip)]
     pub(super) created_revision: u64,
 }
 
-impl Named {
+impl<'a> Named<'a> {
     /// The row of an object that this step creates.
-    pub(super) fn new(txn: &Txn<'_>, name: &str, class_name: &str) -> Named {
+    pub(super) fn new(txn: &Txn<'_>, name: &'a str, class_name: &'a str) -> Named<'a> {
         let created_revision = if txn.level >= level::OBJECT_REVISIONS { txn.revision } else { 0 };
-        Named { name: name.to_owned(), class_name: class_name.to_owned(), created_revision }
+        Named { name, class_name, created_revision }
     }
 }
 
-impl std::fmt::Debug for Named {
+impl std::fmt::Debug for Named<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut named = f.debug_struct("Named");
         named.field("name", &self.name).field("class_name", &self.class_name);
@@ -55,11 +55,11 @@ impl std::fmt::Debug for Named {
 }
 
 /// An object without a revision is stored in version 1, which nodes at every feature level read.
-impl Value for Named {
+impl Value for Named<'_> {
     const VERSION: u8 = 1;
-    type At<'a> = Named;
+    type At<'a> = Named<'a>;
 
-    fn encode(named: &Named) -> Result<Bytes, CodecError> {
+    fn encode(named: &Named<'_>) -> Result<Bytes, CodecError> {
         match named.created_revision {
             0 => encoding::encode_shared(Self::VERSION, named, Self::BYTES_MAX),
             at => encoding::encode_shared(CREATED_VERSION, &(at, named), Self::BYTES_MAX),
@@ -149,11 +149,11 @@ pub(super) fn exists(view: View<'_>, namespace: &str, object: i64) -> bool {
 }
 
 /// The class of an object, if the object has a row.
-pub(crate) fn class_of(
-    view: View<'_>,
+pub(crate) fn class_of<'a>(
+    view: View<'a>,
     namespace: &str,
     object: i64,
-) -> Result<Option<String>, Fault> {
+) -> Result<Option<&'a str>, Fault> {
     Ok(OBJECTS.get(view, (namespace, object))?.map(|named| named.class_name))
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
             continue;
         }
         objects += 1;
-        let key = (namespace.as_str(), name.as_str(), class_name.as_str());
+        let key = (namespace.as_str(), name, class_name);
         if OBJECT_IDS.get(view, key)? != Some(id) {
             broken.push(format!("object {id} is not found by its name"));
         }

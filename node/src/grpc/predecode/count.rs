@@ -117,10 +117,11 @@ impl Shape {
         request_bytes: usize,
         tallies: &mut Vec<Tally<'s, 'r>>,
     ) -> Result<(), DecodeError> {
-        tallies.resize_with(self.0.len(), Tally::default);
         while !message.is_empty() {
             let (number, wire_type, value) = next_field(&mut message)?;
             let Some(at) = self.0.iter().position(|field| field.number == number) else { continue };
+            // Most requests leave their lists empty, and then allocate nothing.
+            tallies.resize_with(self.0.len(), Tally::default);
             let (field, tally) = (&self.0[at], &mut tallies[at]);
             let Some((items, limit)) = &field.list else {
                 check_wire_type(WireType::LengthDelimited, wire_type)?;

@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream};
 pub(super) use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
-use super::{STEP_MAX, deepest_cause, socket, transfer};
+use super::{STEP_MAX, Traffic, deepest_cause, socket, transfer};
 use crate::liveness::timers::{PING_EVERY, PING_MAX};
 use crate::raft::roster::Roster;
 use crate::raft::tracker::meter::Meter;
@@ -48,14 +48,17 @@ pub(crate) enum Expected<'a> {
 impl Dialer {
     /// Connects to a peer port. With TLS, also returns the other end's authenticated key, which the caller must check.
     /// The timeout `step` applies separately to each stage of connecting, such as the TCP and TLS handshakes.
-    /// With a `meter`, the connection is for transfers.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
         step: Duration,
-        meter: Option<Meter>,
+        traffic: Traffic,
     ) -> io::Result<(Channel, Option<String>)> {
-        let (dialer, endpoint) = (self.clone(), endpoint.to_owned());
+        if let Traffic::Questions = traffic {
+            return self.open_peer(endpoint, step, None).await;
+        }
+        let (dialer, endpoint, meter) =
+            (self.clone(), endpoint.to_owned(), traffic.meter().cloned());
         runtime::beside_consensus(async move { dialer.open_peer(&endpoint, step, meter).await })
             .await
     }

@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::connection::{self, Link, Rpc};
-use super::{Dialer, STEP_MAX};
+use super::{Dialer, STEP_MAX, Traffic};
 use crate::raft::peer::{Own, PeerError};
 use crate::raft::roster::Roster;
 use crate::raft::tracker::Tracker;
@@ -86,24 +86,17 @@ impl Peers {
         answer(node, runtime::until(deadline, self.shared_link(node).call(message, send)).await)
     }
 
-    /// Asks the leader for the index that a linearizable read must see.
+    /// Asks the leader for its term and the index that a linearizable read must see. This node counts towards the
+    /// confirming quorum if it names its `term`, as it was after the read had arrived.
     pub(crate) async fn read_index(
         &self,
         leader: u64,
-        deadline: Instant,
-    ) -> Result<u64, PeerError> {
-        self.read_log_id(leader, deadline).await.map(|log_id| log_id.index)
-    }
-
-    /// Asks the leader for its term and the index that a linearizable read must see.
-    pub(crate) async fn read_log_id(
-        &self,
-        leader: u64,
+        term: Option<u64>,
         deadline: Instant,
     ) -> Result<peer::LogId, PeerError> {
         let timeout = deadline.saturating_duration_since(runtime::now());
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let request = peer::ReadIndexRequest { timeout_ms };
+        let request = peer::ReadIndexRequest { timeout_ms, term: term.unwrap_or(0) };
         let send = async |mut rpc: Rpc, request| rpc.read_index(request).await;
         let response = self.call(leader, deadline, request, send).await?;
         response.read_log_id.ok_or_else(|| PeerError::Failed {
@@ -197,8 +190,14 @@ impl Peers {
         greeting: peer::HelloRequest,
         deadline: Instant,
     ) -> Result<peer::HelloResponse, String> {
-        let hello =
-            connection::hello(&self.roster, &self.dialer, endpoint, greeting, STEP_MAX, None);
+        let hello = connection::hello(
+            &self.roster,
+            &self.dialer,
+            endpoint,
+            greeting,
+            STEP_MAX,
+            Traffic::Calls,
+        );
         let answered = runtime::until(deadline, hello).await;
         Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }

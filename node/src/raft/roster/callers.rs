@@ -12,7 +12,7 @@ pub(crate) enum Asks {
     Stand,
     /// The caller asks for a vote.
     Vote,
-    /// The caller asks this node to store log entries or a snapshot.
+    /// The caller asks this node to store log entries or a snapshot, or to confirm a read.
     Store,
     /// Any call that does not ask this node to vote, stand for election or store anything.
     Other,

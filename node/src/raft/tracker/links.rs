@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use crate::runtime::{self, Instant, locked};
 
 /// A call that fails after this long has timed out. It is above the longest supported round trip.
@@ -195,7 +197,7 @@ impl Link {
 
     /// The round-trip time; `None` without a recent measurement.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let mut sorted: Vec<Duration> =
+        let mut sorted: SmallVec<[Duration; MEDIAN_OF]> =
             self.samples.iter().rev().take(MEDIAN_OF).copied().collect();
         sorted.sort_unstable();
         let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied();

@@ -4,7 +4,7 @@
 //!
 //! | file | role | what it keeps |
 //! |---|---|---|
-//! | [`read_index`] | leader | the appends that confirm a linearizable read |
+//! | [`answers`] | leader | the terms that confirm a linearizable read; [`accepted`] does that for nodes of 0.13.0 |
 //! | [`progress`] | leader | how each follower answers, whether its entries stand still ([`standstill`]), and whether their bytes move ([`meter`]) |
 //! | [`notices`] | leader | which followers wait to hear of a commit |
 //! | [`leader_contact`] | follower | the last leader that was heard; on a leader, whether it has resigned |
@@ -13,40 +13,44 @@
 //! | [`reports`] | any | each peer's latest report of its health |
 //!
 //! Invariants:
-//! - Of Raft's safety, only reads depend on this module, and only on `read_index`. It shares no lock or state with the
-//!   other parts, whose errors can cost only time.
+//! - Of Raft's safety, only reads depend on this module, and only on `answers`, `accepted` and the announced commit
+//!   index. They share no lock or state with the other parts, whose errors can cost only time.
 //! - Nothing here is stored. Who the peers are, and what they must never forget, is in [`roster`](super::roster).
 
+pub(crate) mod accepted;
+pub(crate) mod answers;
 pub(crate) mod leader_contact;
 pub(crate) mod links;
 pub(crate) mod meter;
 pub(crate) mod notices;
 pub(crate) mod pre_vote;
 pub(crate) mod progress;
-pub(crate) mod read_index;
 pub(crate) mod reports;
 pub(crate) mod standstill;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use holdfast_proto::v1;
 
 use crate::liveness::outlook::Outlook;
 use crate::runtime::{self, locked};
+use accepted::Accepted;
 use leader_contact::LeaderContact;
 use links::LinkStats;
 use notices::Notices;
 use pre_vote::Candidacy;
 use progress::ProgressTracker;
-use read_index::ReadIndex;
 use reports::Reports;
 
 /// One node's record of its peers. Each part has its own lock.
 #[derive(Default)]
 pub(crate) struct Tracker {
-    pub(crate) read_index: ReadIndex,
+    pub(crate) accepted: Accepted,
+    /// The highest commit index in an append of this node. openraft may send it before it tells the log.
+    pub(crate) announced: AtomicU64,
     pub(crate) progress: ProgressTracker,
     pub(crate) notices: Notices,
     pub(crate) leader_contact: LeaderContact,

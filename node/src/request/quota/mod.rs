@@ -168,6 +168,8 @@ struct Disks {
 struct Sums {
     /// Bytes that admitted requests may add to the state, summed over the requests not yet known to be applied.
     in_flight: AtomicU64,
+    /// Bytes that have left `in_flight`, in total.
+    landed: AtomicU64,
     /// Estimated disk bytes needed, summed over all admitted requests that were applied or abandoned.
     finished: AtomicU64,
 }
@@ -183,6 +185,7 @@ pub(crate) struct Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
+        self.sums.landed.fetch_add(self.growth, Ordering::AcqRel);
         self.sums.in_flight.fetch_sub(self.growth, Ordering::AcqRel);
         self.sums.finished.fetch_add(self.cost, Ordering::AcqRel);
     }
@@ -254,6 +257,12 @@ impl Quota {
         }
         let (actual, allowed) = (used.memory_bytes, self.rows_memory_bytes?);
         (actual >= allowed).then_some(NoRoom::Memory { actual, asked, allowed })
+    }
+
+    /// The growth of all requests that are no longer in flight. A state that was read after an earlier call has grown
+    /// by the difference at most.
+    pub(crate) fn landed(&self) -> u64 {
+        self.sums.landed.load(Ordering::Acquire)
     }
 
     /// Counts a refusal that a caller gets.

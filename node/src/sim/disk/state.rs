@@ -86,6 +86,14 @@ impl StateStore {
 
     pub(crate) fn wait_for_room(&self) {}
 
+    /// Stands for the time that a large entry or a full queue takes on a real node.
+    pub(crate) async fn stall(&self) {
+        let left = self.0.dir.lock().applies_from.saturating_sub(runtime::since_start());
+        if !left.is_zero() {
+            runtime::sleep(left).await;
+        }
+    }
+
     /// Always false, for the same reason.
     pub(crate) fn is_behind(&self) -> bool {
         false

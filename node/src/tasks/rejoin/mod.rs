@@ -261,7 +261,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
         roster.learn_members(answer);
     }
     let deadline = |id| node.peers.tracker().links.deadline(id, CONFIRM_MAX, DIAL_TRIPS + 2);
-    let asked = others().map(|id| node.peers.read_log_id(id, deadline(id)));
+    let asked = others().map(|id| node.peers.read_index(id, None, deadline(id)));
     let answers = futures::future::join_all(asked).await;
     // Ignore a leader whose term is older than the term this node remembers. Such a leader has been deposed.
     let newest = answers.into_iter().flatten().filter(|log_id| log_id.term >= term);

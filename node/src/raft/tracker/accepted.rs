@@ -1,4 +1,5 @@
-//! Confirms that this node still leads, for linearizable reads (Raft dissertation, section 6.4).
+//! Confirms a read by accepted appends, because nodes of 0.13.0 answer no [questions](super::answers).
+//! This module goes when the floor rises to level 8.
 //!
 //! Invariant: a read is confirmed only once a quorum has accepted appends of the read's term that were *sent* after the
 //! read began. No member of that quorum had voted in a later term by then, so no later leader had committed anything.
@@ -17,13 +18,13 @@ use crate::runtime::{Instant, locked};
 
 /// The newest append that each follower has accepted from this node.
 #[derive(Default)]
-pub(crate) struct ReadIndex {
+pub(crate) struct Accepted {
     /// The term and the send time of that append, by follower.
     accepted: Mutex<BTreeMap<u64, (u64, Instant)>>,
     changed: Notify,
 }
 
-impl ReadIndex {
+impl Accepted {
     /// Notes that `node` has accepted an append of `term` that was sent at `sent`.
     pub(crate) fn note(&self, node: u64, term: u64, sent: Instant) {
         locked(&self.accepted)
@@ -68,7 +69,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_confirms_only_reads_of_its_term_that_began_before_its_append() {
-        let (reads, read) = (ReadIndex::default(), runtime::now());
+        let (reads, read) = (Accepted::default(), runtime::now());
         let voters = [BTreeSet::from([OWN, 2, 3])];
         let follows = |term| reads.is_after(read, term, OWN, &voters);
         reads.note(2, 7, read - Duration::from_millis(1));
@@ -83,7 +84,7 @@ mod tests {
 
     #[tokio::test]
     async fn while_voters_change_both_majorities_count() {
-        let reads = ReadIndex::default();
+        let reads = Accepted::default();
         let voters = [BTreeSet::from([OWN, 2, 3]), BTreeSet::from([2, 3, 4])];
         let moment = runtime::now();
         reads.note(2, 7, runtime::now());
