@@ -94,7 +94,7 @@ class Created:
         return self.created
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class StateItem:
     """One key of an object, with its value."""
 
@@ -102,6 +102,11 @@ class StateItem:
     value: bytes
     mod_revision: int
     """The revision that wrote it."""
+
+    def __init__(self, name: str, value: bytes, mod_revision: int) -> None:
+        # The generated method of a frozen class takes twice as long, which a list feels.
+        own = self.__dict__
+        own["name"], own["value"], own["mod_revision"] = name, value, mod_revision
 
     @property
     def remaining(self) -> float | None:
@@ -562,7 +567,7 @@ class State:
         It spares a key that gets a new value after the call has begun, but not one whose lifetime
         is only renewed. It works at a full quota.
 
-        The delete is not atomic: it takes a write for about 2,000 values, and each write has the
+        The delete is not atomic: it takes a write for about 1,000 values, and each write has the
         fences and its own deadline. If it fails after it has deleted values, ``applied`` of the
         error is ``UNKNOWN``, and a refusal has their number in ``fields["deleted"]``.
 

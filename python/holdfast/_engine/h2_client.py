@@ -1,7 +1,8 @@
-"""The h2 client, configured for Holdfast's nodes and patched in three places.
+"""The h2 client, configured for Holdfast's nodes and patched in four places.
 
 - Streams continue after a GOAWAY (RFC 9113, 6.8). Unpatched, h2 treats the connection as closed and
   discards pending output (python-hyper/h2, issue 1181).
+- Request headers are sent as literals. Compressing them takes a fifth of a short call's time.
 - Incoming frames are not formatted for h2's unused log.
 - hpack's debug log of every header is dropped on the loop's thread. Otherwise that thread could
   block on the lock of a log handler that was interrupted by a signal handler making a call.
@@ -11,7 +12,9 @@ If a token is given, every request carries it. Like h2, the client is not thread
 
 from __future__ import annotations
 
+import functools
 import logging
+from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
 from h2.config import H2Configuration
@@ -19,6 +22,7 @@ from h2.connection import ConnectionInputs, H2Connection, H2ConnectionStateMachi
 from h2.frame_buffer import FrameBuffer
 from h2.settings import SettingCodes, Settings
 from hpack import Encoder
+from hpack.hpack import encode_integer
 
 from holdfast._engine import loop
 
@@ -55,8 +59,7 @@ class H2Client(H2Connection):
         )
         self.state_machine = _StateMachine()
         self.incoming_buffer = _Frames()
-        if token is not None:
-            self.encoder = _Authorizing(token)
+        self.encoder = _Literals(token)
         self.local_settings = Settings(
             client=True,
             initial_values={
@@ -94,17 +97,26 @@ class H2Client(H2Connection):
         """Called on GOAWAY. Keeps pending output, because its streams continue."""
 
 
-class _Authorizing(Encoder):
-    """Adds the token to every header block, bypassing hpack, which logs what it encodes."""
+class _Literals(Encoder):
+    """Encodes fields without the table, and adds any token. hpack would log what it encodes."""
 
-    def __init__(self, token: str) -> None:
+    def __init__(self, token: str | None) -> None:
         super().__init__()
-        value = f"Bearer {token}".encode()
-        # RFC 7541, 6.2.3: never indexed, with name 23 of the static table, "authorization".
-        self._field = bytes([0x1F, 23 - 15, len(value)]) + value
+        self._token = _literal(b"authorization", f"Bearer {token}".encode()) if token else b""
 
     def encode(self, headers: Any, huffman: bool = True) -> bytes:
-        return super().encode(headers, huffman) + self._field
+        resizing = super().encode((), huffman) if self.header_table.resized else b""
+        return b"".join([resizing, *starmap(_cached_literal, headers), self._token])
+
+
+def _literal(name: bytes, value: bytes) -> bytes:
+    """A field that is never indexed (RFC 7541, 6.2.3)."""
+    return b"".join(
+        [b"\x10", encode_integer(len(name), 7), name, encode_integer(len(value), 7), value]
+    )
+
+
+_cached_literal = functools.lru_cache(maxsize=256)(_literal)
 
 
 class _StateMachine(H2ConnectionStateMachine):

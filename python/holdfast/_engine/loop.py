@@ -41,6 +41,8 @@ _RECEIVE_BYTES = 256 << 10
 """How much is read from a socket at a time, in bytes."""
 _SWEEP_MIN = 512
 """Minimum number of cancelled timers before they are swept."""
+_SHARED_SECONDS = 0.01
+"""How late a shared timer may be, in seconds."""
 _TIMER_MAX = 1e12
 """Longest timer delay, in seconds: effectively never, but finite."""
 _SLEEP_MAX = 3600.0
@@ -106,6 +108,8 @@ class Loop:
         self._watched: dict[int, _Freed] = {}
         self._numbers = itertools.count()
         self._cancelled = 0
+        self._shared: dict[object, Callback] = {}
+        self._shared_due = 0.0
         # True between rounds. Set before the last check of `_soon`, so that no callback is missed.
         self._is_asleep = True
         # The number of the current round, and of the last one for which a wake-up was sent.
@@ -151,6 +155,17 @@ class Loop:
         else:
             self.call_soon(partial(self._add_timer, entry))
         return timer
+
+    def shared_timer(self, seconds: float) -> dict[object, Callback]:
+        """The callbacks that run after ``seconds``, or up to 10 ms later. Loop thread only.
+
+        Add a callback under any key, and remove it to cancel it. That is cheaper than a timer.
+        """
+        due = clock.monotonic() + seconds
+        if not due <= self._shared_due <= due + _SHARED_SECONDS:
+            self._shared_due, self._shared = due + _SHARED_SECONDS, {}
+            self.call_later(seconds + _SHARED_SECONDS, partial(_call_all, self._shared))
+        return self._shared
 
     def call_when_freed(self, owner: object, callback: Callback) -> None:
         """Runs the callback in the first round after the garbage collector has freed the owner."""
@@ -255,6 +270,12 @@ class Loop:
             self._timers = [entry for entry in self._timers if entry[2]._callback is not None]
             heapq.heapify(self._timers)
             self._cancelled = 0
+
+
+def _call_all(callbacks: dict[object, Callback]) -> None:
+    # A callback may add or remove others.
+    while callbacks:
+        _call(callbacks.pop(next(iter(callbacks))))
 
 
 def _call(callback: Callable[..., None], *arguments: int) -> None:

@@ -105,7 +105,7 @@ class Pending(Generic[Req, Res]):
 
     async def run(self, nth: Run, deadline: Deadline) -> Res:
         """Sends it until it is answered or the deadline passes; raises as :meth:`send`."""
-        if self.is_decided:
+        if self._seq.is_over:
             raise ValueError("a decided write is not sent again")
         if os.getpid() != self._runtime.pid:
             raise ValueError("a write is sent again only by the process that began it")

@@ -86,7 +86,8 @@ class Promise(Future[T]):
         return outcome[1]
 
     def result(self, timeout: float | None = None) -> T:
-        error = self.exception(timeout)
+        outcome = self._outcome.get(None, _CANCELLED)
+        error = self.exception(timeout) if outcome is _CANCELLED else outcome[1]
         if error is None:
             result: T = self._outcome[None][0]
             return result

@@ -17,7 +17,7 @@ from collections import deque
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from hpack import HeaderTuple, NeverIndexedHeaderTuple
+from hpack import HeaderTuple
 
 from holdfast._engine import task
 from holdfast._engine.promise import Promise
@@ -106,8 +106,7 @@ class Headers:
         if seconds is None:
             return block
         timeout_ms = min(max(int(seconds * 1000), 1), _TIMEOUT_MS_MAX)
-        # The value rarely repeats, so indexing it would only evict other headers from the table.
-        return [*block, NeverIndexedHeaderTuple(b"grpc-timeout", b"%dm" % timeout_ms)]
+        return [*block, HeaderTuple(b"grpc-timeout", b"%dm" % timeout_ms)]
 
 
 def _field(name: str, value: str) -> HeaderTuple:

@@ -269,7 +269,8 @@ class Session:
     def finish(self, seq: Seq, *, is_decided: bool, was_carried_out: bool) -> None:
         """Finishes a write; see :class:`Seq`."""
         self._close(seq, is_decided=is_decided, was_carried_out=was_carried_out)
-        self._let_in()
+        if self._waiting or self._waiting_renewals:
+            self._let_in()
 
     def give_up_with(self, owner: object, seq: Seq) -> None:
         """Abandons the write when its owner is garbage-collected and so cannot resend it."""

@@ -72,12 +72,17 @@ class CodecError(HoldfastError, TypeError):
     """A value cannot be encoded or decoded."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Content:
     """The value of a variable: bytes and their encoding."""
 
     codec: Codec
     data: bytes
+
+    def __init__(self, codec: Codec, data: bytes) -> None:
+        # The generated method of a frozen class takes twice as long, which a listing feels.
+        own = self.__dict__
+        own["codec"], own["data"] = codec, data
 
     def __repr__(self) -> str:
         if self.codec is Codec.JSON:
@@ -207,12 +212,10 @@ def from_wire(
 ) -> Variable:
     """A variable from a response; ``has_value`` tells whether that includes its value."""
     version = found.version
-    content = _content(found) if has_value and version else None
+    content = None
+    if has_value and version:
+        content = Content(_CODECS.get(found.codec, Codec.BYTES), found.value)
     return Variable(decode(found.key), version, found.mod_revision, content, allow_pickle, cluster)
-
-
-def _content(found: stm_pb2.Variable) -> Content:
-    return Content(_CODECS.get(found.codec, Codec.BYTES), found.value)
 
 
 def _not_allowed(name: str) -> CodecError:

@@ -12,7 +12,7 @@ from hyperframe.frame import DataFrame, RstStreamFrame
 
 from holdfast._engine import rpc
 from holdfast._engine.h2_client import STREAM_WINDOW_BYTES
-from tests.support.scale import HANG, scale
+from tests.support.scale import HANG
 from tests.support.tls import TOKEN
 
 HEADERS = rpc.Headers("n1:7480", "holdfast-python")
@@ -47,16 +47,6 @@ def test_request_is_as_grpc_says(pair, is_secured):
     assert pair.peer.await_event(DataReceived).data == enveloped(b"request")
     pair.peer.answer(1, enveloped(b"response"))
     assert answered.result(HANG) == b"response"
-
-
-def test_time_outs_do_not_push_headers_out_of_the_table(pair):
-    for n in range(scale(500, 100)):
-        answered = ask(pair, seconds=9 - n / 1000)
-        pair.peer.await_requests(n + 1)
-        pair.peer.answer(2 * n + 1, enveloped(b""))
-        assert answered.result(HANG) == b""
-    known = [name for name, _ in pair.peer.h2.decoder.header_table.dynamic_entries]
-    assert sorted(known) == [b":authority", b":path", b"content-type", b"te", b"user-agent"]
 
 
 @pytest.mark.parametrize(

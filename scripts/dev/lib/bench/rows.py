@@ -56,7 +56,8 @@ GROUPS = {
     "python-twisted": calls("twisted", 1, 64),
     "python-sizes": [
         *each("get set", [20_000, 1_000_000], "asyncio"),
-        Row("list", 100_000, "asyncio"),
+        *each("list", [100, 100_000], "asyncio"),
+        Row("commit", 2, "blocking"),
         *each("follow-start", [100, 10_000], "asyncio"),
         *each("variables", [100, 10_000], "blocking"),
     ],

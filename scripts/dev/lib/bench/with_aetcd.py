@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 import aetcd
@@ -73,12 +75,25 @@ async def _lock(it: Session, _task: int) -> None:
 
 async def _list(it: Session, _task: int) -> None:
     items = await it.client.get_prefix(PREFIX)
-    expect(sum(len(item.value) for item in items), it.job.size * VALUE_BYTES)
+    total = sum(len(item.value) for item in items if item.key.decode() and item.mod_revision)
+    expect(total, it.job.size * VALUE_BYTES)
+
+
+async def _variables(it: Session, _task: int) -> None:
+    items = await it.client.get_prefix(PREFIX)
+    values = {item.key.decode(): item.value for item in items if item.version and item.mod_revision}
+    expect(sum(map(len, values.values())), it.job.size * VALUE_BYTES)
 
 
 async def _list_by_revision(it: Session, _task: int) -> None:
+    """Builds what a consumer of Holdfast gets: the values of each revision, with a cursor."""
     items = await it.client.get_prefix(PREFIX, sort_order="ascend", sort_target="mod")
-    expect(sum(len(item.value) for item in items), it.job.size * VALUE_BYTES)
+    batches = [
+        (revision, {item.key.decode(): item.value for item in written}, f"{ITEM}:{revision}")
+        for revision, written in groupby(items, attrgetter("mod_revision"))
+    ]
+    total = sum(sum(map(len, values.values())) for _, values, _ in batches)
+    expect(total, it.job.size * VALUE_BYTES)
 
 
 async def _delete_prefix(it: Session, _task: int) -> None:
@@ -122,5 +137,5 @@ WORKS = {
     "follow-start": _list_by_revision,
     "commit": _commit,
     "transact": _transact,
-    "variables": _list,
+    "variables": _variables,
 }

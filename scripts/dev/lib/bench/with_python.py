@@ -101,7 +101,8 @@ async def _lock(it: Session, _task: int) -> None:
 
 async def _list(it: Session, _task: int) -> None:
     items = await it.done(it.state.list_state(it.object_id))
-    expect(sum(len(item.value) for item in items), it.job.size * VALUE_BYTES)
+    total = sum(len(item.value) for item in items if item.name and item.mod_revision)
+    expect(total, it.job.size * VALUE_BYTES)
 
 
 async def _delete_prefix(it: Session, _task: int) -> None:
