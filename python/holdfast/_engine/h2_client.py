@@ -2,7 +2,7 @@
 
 - Streams continue after a GOAWAY (RFC 9113, 6.8). Unpatched, h2 treats the connection as closed and
   discards pending output (python-hyper/h2, issue 1181).
-- Request headers are sent as literals. Compressing them takes a fifth of a short call's time.
+- Request headers are sent as literals. hpack would compress them in Python for each call.
 - Incoming frames are not formatted for h2's unused log.
 - hpack's debug log of every header is dropped on the loop's thread. Otherwise that thread could
   block on the lock of a log handler that was interrupted by a signal handler making a call.

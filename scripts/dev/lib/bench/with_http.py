@@ -9,6 +9,7 @@ import json
 import os
 import re
 import ssl
+import time
 from base64 import b64encode
 from collections.abc import Awaitable
 from contextlib import closing
@@ -35,6 +36,9 @@ STATE = f"object={OBJECT[0]}"
 ETCD_ITEM = '"key":'
 ETCD_RANGE = {"key": b64encode(b"item-").decode(), "range_end": b64encode(b"item.").decode()}
 
+IDLE_SECONDS_MAX = 20
+"""A node closes a connection that is idle for 30 s, and the other clients' turns can take longer."""
+
 
 class Session:
     """A connection to the leader, and what its requests need."""
@@ -42,7 +46,7 @@ class Session:
     def __init__(self, job: Job) -> None:
         self.job, self.values, self.keys = job, Values(job.value_bytes), job.own_keys()
         leader = os.environ["ETCDCTL_ENDPOINTS" if job.is_etcd else "HOLDFAST_ENDPOINTS"]
-        self.headers = {}
+        self.headers, self.asked_at = {}, time.monotonic()
         if credential := os.environ.get("HOLDFAST_CREDENTIAL"):
             for_curl = Path(credential).with_name("http.curl")
             self.headers = dict(re.findall(r'(Authorization): ([^"]+)', for_curl.read_text()))
@@ -58,6 +62,9 @@ class Session:
 
     def ask(self, method: str, path: str, body: bytes | None = None) -> HTTPResponse:
         """Makes a request that must succeed."""
+        if time.monotonic() - self.asked_at > IDLE_SECONDS_MAX:
+            self.connection.close()  # The request opens a new one.
+        self.asked_at = time.monotonic()
         return request(self.connection, method, path, body, self.headers)
 
     def ask_etcd(self, path: str, body: object) -> HTTPResponse:
