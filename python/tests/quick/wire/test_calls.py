@@ -28,5 +28,5 @@ def test_no_call_is_named_twice() -> None:
 
 
 def test_the_definitions_say_what_is_pipelined() -> None:
-    assert calls.LIST_STATE.by_itself
+    assert calls.LIST_OBJECTS.by_itself
     assert not calls.SET_STATE.by_itself

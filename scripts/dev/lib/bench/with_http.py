@@ -37,7 +37,7 @@ ETCD_ITEM = '"key":'
 ETCD_RANGE = {"key": b64encode(b"item-").decode(), "range_end": b64encode(b"item.").decode()}
 
 IDLE_SECONDS_MAX = 20
-"""A node closes a connection that is idle for 30 s, and the other clients' turns can take longer."""
+"""A node closes a connection that is idle for 30 s, and the others' turns can take longer."""
 
 
 class Session:
