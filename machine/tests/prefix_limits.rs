@@ -45,7 +45,7 @@ fn a_step_is_bounded_by_rows_lifetimes_and_bytes() {
         (STEP, 1, None, STEP),
         (STEP + 1, 1, None, STEP),
         (STEP, 1, Some(1000), STEP / 2),
-        (5, VALUE_BYTES_MAX, None, 4),
+        (3, VALUE_BYTES_MAX, None, 2),
     ] {
         let mut cluster = Cluster::new();
         put(&mut cluster, 0..keys, &vec![7; bytes], expire_ms);
