@@ -13,7 +13,6 @@ with this clock. The package calls it CLOCK_BOOTTIME on every system:
 
 from __future__ import annotations
 
-import functools
 import sys
 
 from holdfast._engine.clock import system
@@ -28,5 +27,6 @@ else:
     # 7 is from `linux/time.h`. A Python that was built with old headers has no name for it.
     _CLOCK: int = 7 if sys.platform == "linux" else system.CLOCK_MONOTONIC
 
-    now = functools.partial(system.clock_gettime, _CLOCK)
-    """The time since a fixed moment, suspend included, in seconds."""
+    def now() -> float:
+        """The time since a fixed moment, suspend included, in seconds."""
+        return system.clock_gettime(_CLOCK)
