@@ -4,7 +4,7 @@
 //! this module searches for free ports. It searches below the kernel's ephemeral range, so that no outgoing connection
 //! takes a node's port while the node restarts. The search starts at a port derived from this process's pid, so that
 //! clusters started at the same time do not collide. It skips the ports of the user's other local clusters, which may be
-//! stopped.
+//! stopped. It also skips each block that is partly in use, where another user's stopped node may have its ports.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -67,15 +67,13 @@ pub(super) fn pick_free(count: usize, taken: &BTreeSet<u16>) -> Outcome<Vec<Pair
     let ceiling = ephemeral_min().max(FREE_MIN + BLOCK);
     let blocks = (ceiling - FREE_MIN) / BLOCK;
     let first = u16::try_from(std::process::id() % u32::from(blocks)).unwrap_or(0);
-    let mut free = Vec::new();
     for block in (first..blocks).chain(0..first) {
-        free.clear();
         let from = FREE_MIN + block * BLOCK;
-        free.extend(
-            (from..from + BLOCK).filter(|port| !taken.contains(port) && try_bind(*port).is_ok()),
-        );
-        if free.len() >= count * 2 {
-            return Ok(free.as_chunks().0.iter().take(count).map(|&[a, b]| (a, b)).collect());
+        let ports = from..from + BLOCK;
+        if ports.len() >= count * 2
+            && ports.clone().all(|port| !taken.contains(&port) && try_bind(port).is_ok())
+        {
+            return Ok(ports.step_by(2).take(count).map(|port| (port, port + 1)).collect());
         }
     }
     Err(Failure::new(Code::PortInUse, "there are no free ports")
@@ -152,6 +150,13 @@ mod tests {
         let (client, peer) = for_new_node(None, &BTreeSet::new()).unwrap();
         let other = for_new_node(Some(client - STEP), &[client, peer].into()).unwrap();
         assert!(![client, peer].contains(&other.0) && ![client, peer].contains(&other.1));
+    }
+
+    #[test]
+    fn a_new_cluster_leaves_the_ports_beside_a_running_node() {
+        let (stopped, running) = pick_free(1, &BTreeSet::new()).unwrap()[0];
+        let other = pick_free(1, &[running].into()).unwrap()[0];
+        assert!(other.0.abs_diff(stopped) >= BLOCK, "{other:?} is beside {running}");
     }
 
     #[test]
