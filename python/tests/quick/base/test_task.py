@@ -232,6 +232,28 @@ def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
     assert fired == [10, 30]
 
 
+def test_shared_timers_go_off_on_time_unless_they_are_removed(monkeypatch):
+    now = clock.monotonic()
+    monkeypatch.setattr(loop, "clock", SimpleNamespace(monotonic=lambda: now))
+    own, fired, are_set = loop.Loop(), {}, threading.Event()
+
+    def set_timers():
+        for seconds in (3600, 0.02, 0.025, 0.021, 0.2):
+            own.shared_timer(seconds)[seconds] = lambda seconds=seconds: fired.update(
+                {seconds: clock.monotonic() - now}
+            )
+            if seconds == 0.021:
+                del own.shared_timer(seconds)[seconds]
+        are_set.set()
+
+    own.call_soon(set_timers)
+    assert are_set.wait(HANG)
+    monkeypatch.setattr(loop, "clock", clock)
+    wait_until(lambda: 0.2 in fired, "the last short one has gone off")
+    assert list(fired) == [0.02, 0.025, 0.2]
+    assert all(took >= seconds for seconds, took in fired.items())
+
+
 # Each of thousands of calls a second leaves a timer that never fires.
 def test_cancelled_timers_are_swept_out():
     own, is_busy, may_go_on, is_done = loop.Loop(), *(threading.Event() for _ in range(3))
