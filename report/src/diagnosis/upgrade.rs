@@ -32,12 +32,18 @@ impl Upgrade<'_> {
         let Upgrade { level, possible, awaited } = self;
         let names = Vec::from_iter(awaited.iter().map(|node| node.name.clone()));
         match names.is_empty() {
+            true if self.is_rising() => format!("feature level {level}, rising to {possible}"),
             true => format!("feature level {level}"),
             false => format!(
                 "feature level {level}; level {possible} waits for {}",
                 listed(&names, "and")
             ),
         }
+    }
+
+    /// Whether all members support a higher level, which the leader has yet to notice.
+    pub fn is_rising(&self) -> bool {
+        self.level < self.possible && self.awaited.is_empty()
     }
 
     /// Whether a higher level waits for this member.

@@ -70,7 +70,9 @@ async fn nodes_to_restart(places: &Places, output: Output) -> Outcome<Vec<LocalN
 async fn healthy(probe: &Probe, timeout: Duration, output: Output) -> Outcome<Assessment> {
     let _waiting = Progress::start(output, "waiting until the cluster is healthy");
     let has_spare = |it: &Assessment| it.can_lose > 0 || it.voters().count() < 3;
-    until_healthy(probe, timeout, has_spare).await.map_err(|last| {
+    // After the last node of an upgrade, the next command may need the new level.
+    let is_rising = |it: &Assessment| it.cluster().upgrade().is_some_and(|it| it.is_rising());
+    until_healthy(probe, timeout, |it| has_spare(it) && !is_rising(it)).await.map_err(|last| {
         let what = "the cluster is not healthy or has no spare, so no further node was stopped";
         let degraded = Failure::new(Code::Degraded, what)
             .cause(last.troubles())

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Credential, Error, HeldLock};
 use holdfast_cluster_tests::machines::{self, Site};
 use holdfast_cluster_tests::{
-    HANG, holdfast, http, patient, previous_release, released, report, wait_for,
+    Ended, HANG, User, holdfast, http, patient, previous_release, released, report, wait_for,
 };
 use tokio::task::JoinHandle;
 
@@ -48,6 +48,16 @@ fn nodes_of_the_previous_release_are_replaced_one_by_one_under_load() -> anyhow:
         );
         secure(site, &keys).await
     })
+}
+
+#[test]
+fn a_local_roll_returns_once_the_upgrade_is_complete() -> anyhow::Result<()> {
+    let Some(old) = released(previous_release())? else { return Ok(()) };
+    let user = User::new()?;
+    Ended::of(user.command(old).args(["up", "--base-port", "0"]), HANG)?.ok()?;
+    user.ok("local roll")?;
+    assert_eq!(user.json("status")?["feature_level"], holdfast_machine::level::KNOWN);
+    Ok(())
 }
 
 /// A lock that has a holder and a waiter throughout an upgrade.

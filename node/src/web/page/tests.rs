@@ -475,6 +475,7 @@ fn an_upgrade_waits_for_a_node_that_is_down() {
     for report in site.facts.health.members.iter_mut().flat_map(|it| &mut it.report) {
         (report.cluster_level, report.supported_level, report.upgrade_pending) = (7, 8, true);
     }
+    site.says("", &["feature level 7, rising to 8"]);
     site.silence(3, Verdict::Degraded);
     let waits = "feature level 7; level 8 waits for n3";
     site.says("", &["members replace n3. That ends the way back", waits, "Nodes At", waits]);
