@@ -344,24 +344,26 @@ class Cluster:
             for key in present.keys() - items.keys():
                 await self.delete_value(found, key, None)
 
-    async def remove_names(self, starts: tuple[str, ...], lists: Sequence[tuple[str, str]]) -> None:
-        """Removes the change sources and objects whose names start so, and such keys of ``lists``.
+    async def remove_names(
+        self, is_due: Callable[[str], bool], lists: Sequence[tuple[str, str]]
+    ) -> None:
+        """Removes the change sources and objects whose names are due, and such keys of ``lists``.
 
         Raises:
             Refused: a master owns or awaits one of the change sources.
         """
         removal = Removal(self._context)
         for source in await self._deferred(self._sources.list_changesources()):
-            if source.name.startswith(starts):
+            if is_due(source.name):
                 with contextlib.suppress(NotFound):
                     await self._deferred(removal.remove_changesource(source.id))
         for one in await self._deferred(self._state.list_objects()):
-            if one.name.startswith(starts):
+            if is_due(one.name):
                 with contextlib.suppress(NotFound):
                     await self._deferred(removal.remove_object(one.id, force=True))
             elif (one.name, one.class_name) in lists:
                 for key in await self.list_keys(one.id):
-                    if key.startswith(starts):
+                    if is_due(key):
                         await self.delete_value(one.id, key, None)
 
     def _deferred(

@@ -25,6 +25,8 @@ _KEPT = 64
 class Purge:
     """Removes the names of this master's change sources, when no master uses them.
 
+    That includes their names with other logins, which retired masters may have left.
+
     Args:
         master: the master.
         cluster: returns the cluster.
@@ -44,12 +46,18 @@ class Purge:
         if not due or self._master.initLock.locked or self._is_needed():
             return
         starts = tuple(x if without_logins(x).startswith(x[:_KEPT]) else x[:_KEPT] for x in due)
+        plain = tuple(map(without_logins, due))
+
+        def is_due(name: str) -> bool:
+            has_other_login = _has_login(name) and without_logins(name).startswith(plain)
+            return has_other_login or name.startswith(starts)
+
         # The next round tries again, and the lease code reports outages.
         with contextlib.suppress(HoldfastError):
             cluster = self._cluster()
             others = (await cluster.other_statuses()).values()
             if all(x.get(UPGRADED) and not any(map(_has_login, claims_in(x))) for x in others):
-                await cluster.remove_names(starts, [SLOTS, poll_requests.OBJECT])
+                await cluster.remove_names(is_due, [SLOTS, poll_requests.OBJECT])
                 self._removed |= due
 
 

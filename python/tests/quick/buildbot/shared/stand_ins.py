@@ -43,8 +43,8 @@ class Cluster:
     async def other_statuses(self):
         return {}
 
-    async def remove_names(self, starts, _lists):
-        self.removed = starts
+    async def remove_names(self, is_due, _lists):
+        self.is_removed = is_due
 
     async def read_state(self, _names, _kinds):
         self.asked.append("state")

@@ -196,4 +196,6 @@ def test_login_in_a_name_reaches_no_record_or_status(site):
     site.wait(purge.PERIOD_S, 2)
     assert master.status["change_sources"] == ["https://forge/app"]
     assert "secret" not in str([master.status, site.cluster.asked])
-    assert site.cluster.removed == ("https://secret@forge/app",)
+    gone = ["https://secret@forge/app", "https://retired@forge/app #2"]
+    kept = ["https://forge/app", "https://secret@forge/other"]
+    assert list(filter(site.cluster.is_removed, gone + kept)) == gone
