@@ -7,11 +7,11 @@ that has used up its tries becomes `dead/ID`.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
 import json
 import logging
-import sys
 import time
 import uuid
 from collections.abc import Awaitable
@@ -84,16 +84,18 @@ async def add_up(numbers: list[int]) -> int:
     return sum(numbers)
 
 
-async def main(jobs: list[str]) -> None:
+async def main(jobs: list[Any]) -> None:
     """Adds these jobs, and prints their ids. Without any, it works."""
     async with Client() as client:
         for job in jobs:
             job_id = uuid.uuid4().hex
-            await client.state.object(*JOBS).set(todo(0, 0, job_id), json.loads(job))
+            await client.state.object(*JOBS).set(todo(0, 0, job_id), job)
             print(job_id)
         if not jobs:
             await serve(client, add_up)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1:]))
+    parser = argparse.ArgumentParser(description=main.__doc__)
+    parser.add_argument("jobs", nargs="*", type=json.loads, metavar="JSON")
+    asyncio.run(main(parser.parse_args().jobs))
