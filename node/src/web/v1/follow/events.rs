@@ -52,12 +52,14 @@ impl Events {
         for text in id.into_iter().flatten().chain(["data: "]) {
             self.unsent.extend_from_slice(text.as_bytes());
         }
-        for piece in batch.pieces() {
-            if self.unsent.len() >= SPLIT_BYTES {
-                self.is_within_event = true;
-                self.send().await?;
-            }
+        let mut pieces = batch.pieces();
+        // `any` runs through chained iterators much faster than a `for` loop.
+        while pieces.any(|piece| {
             piece.write_to(&mut self.unsent);
+            self.unsent.len() >= SPLIT_BYTES
+        }) {
+            self.is_within_event = true;
+            self.send().await?;
         }
         self.unsent.extend_from_slice(b"\n\n");
         if self.is_within_event || self.unsent.len() >= PART_BYTES {

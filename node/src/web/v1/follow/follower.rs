@@ -167,15 +167,14 @@ impl Follower {
             }
             for revision in self.next(&mut watch, newest).await? {
                 let all = self.node.checked(revision.events())?;
-                let items = items(all, &watch);
-                if !items.is_empty() || revision.number > newest {
+                let has_items = items(all, &watch).next().is_some();
+                if has_items || revision.number > newest {
                     self.release(withheld.take(), &watch, revision.number > newest).await?;
                 }
-                if revision.number < newest {
-                    withheld =
-                        if items.is_empty() { withheld } else { Some(Arc::clone(&revision)) };
-                } else if !items.is_empty() {
-                    self.add(revision.number, items, true).await?;
+                if has_items && revision.number < newest {
+                    withheld = Some(Arc::clone(&revision));
+                } else if has_items {
+                    self.add(revision.number, items(all, &watch).collect(), true).await?;
                 }
                 // An import can bring an id back, so an earlier removal ends nothing.
                 let mut passed =
@@ -195,7 +194,7 @@ impl Follower {
         is_current: bool,
     ) -> Result<()> {
         let Some(revision) = withheld else { return Ok(()) };
-        let items = items(self.node.checked(revision.events())?, watch);
+        let items = items(self.node.checked(revision.events())?, watch).collect();
         self.add(revision.number, items, is_current).await
     }
 
@@ -254,7 +253,7 @@ impl Follower {
 }
 
 /// The writes and deletes among a revision's events that a watch selects.
-fn items<'a>(events: &'a [Event], watch: &Watch) -> Vec<Item<'a>> {
+fn items<'a>(events: &'a [Event], watch: &Watch) -> impl Iterator<Item = Item<'a>> {
     let item = |event: &'a Event| {
         if let Event::State(Put { name, value, .. }) = event {
             Some((name.as_str(), Some(&value[..])))
@@ -264,5 +263,5 @@ fn items<'a>(events: &'a [Event], watch: &Watch) -> Vec<Item<'a>> {
             None
         }
     };
-    events.iter().filter(|event| watch.passes(event)).filter_map(item).collect()
+    events.iter().filter(|event| watch.passes(event)).filter_map(item)
 }
