@@ -53,7 +53,7 @@ def run(kind: str) -> list[str]:
         if not (debug := copy / "target/debug").is_symlink():
             debug.symlink_to(target / "debug")
     _set_environment(copy, server)
-    changelog, steps = CHANGELOG.read_text("utf-8"), rules.get("steps", {}).get(kind, [])
+    changelog, steps = CHANGELOG.read_text("utf-8"), rules.get("steps", {}).get(language, [])
     wanted, commands = rules[kind], dict[str, str]()
     with contextlib.chdir(copy):
         problems = list(_take_steps(steps, changelog))
