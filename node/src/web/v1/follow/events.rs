@@ -53,7 +53,7 @@ impl Events {
             self.unsent.extend_from_slice(text.as_bytes());
         }
         let mut pieces = batch.pieces();
-        // `any` runs through chained iterators much faster than a `for` loop.
+        // Write pieces until the buffer is full, send it, and go on with the rest.
         while pieces.any(|piece| {
             piece.write_to(&mut self.unsent);
             self.unsent.len() >= SPLIT_BYTES
