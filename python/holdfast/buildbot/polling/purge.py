@@ -46,10 +46,11 @@ class Purge:
         if not due or self._master.initLock.locked or self._is_needed():
             return
         starts = tuple(x if without_logins(x).startswith(x[:_KEPT]) else x[:_KEPT] for x in due)
-        plain = tuple(map(without_logins, due))
+        # A space ends the name, or begins a suffix such as " #2".
+        plain = tuple(f"{without_logins(x)} " for x in due)
 
         def is_due(name: str) -> bool:
-            has_other_login = _has_login(name) and without_logins(name).startswith(plain)
+            has_other_login = _has_login(name) and f"{without_logins(name)} ".startswith(plain)
             return has_other_login or name.startswith(starts)
 
         # The next round tries again, and the lease code reports outages.

@@ -197,5 +197,5 @@ def test_login_in_a_name_reaches_no_record_or_status(site):
     assert master.status["change_sources"] == ["https://forge/app"]
     assert "secret" not in str([master.status, site.cluster.asked])
     gone = ["https://secret@forge/app", "https://retired@forge/app #2"]
-    kept = ["https://forge/app", "https://secret@forge/other"]
+    kept = ["https://forge/app", "https://secret@forge/other", "https://other@forge/app2"]
     assert list(filter(site.cluster.is_removed, gone + kept)) == gone
