@@ -8,10 +8,12 @@ import asyncio
 import contextlib
 import random
 from functools import partial
+from unittest import mock
 
 import pytest
 
 from holdfast import Client, Compacted, Unavailable, aio
+from holdfast._engine.pool import Pool
 from tests.support.cluster import QUICK_ELECTIONS, run_holdfast, wait_until
 from tests.support.local import planned_cluster
 from tests.support.scale import HANG, scale
@@ -23,16 +25,18 @@ def test_a_watch_from_lost_history_ends_as_compacted():
         holdfast("up", "--base-port", endpoints[0].rpartition(":")[2])
         holdfast("state", "set", "a", "key", "1")
         holdfast("local", "roll")
+        holdfast("members", "lead", "n1")
         holdfast("local", "partition", "n3")
 
         def is_cut_off():
-            # A new client asks its only endpoint, which names no other before it has answered.
             with Client(endpoints[2], deadline=1) as alone:
                 with pytest.raises((Compacted, Unavailable)) as raised:
                     alone.watch(from_revision=1)
                 return "lost contact" in str(raised.value)
 
-        wait_until(is_cut_off, "n3 notices")
+        # Otherwise the client learns the other nodes from n3, and gets their answer.
+        with mock.patch.object(Pool, "note_confirmed"):
+            wait_until(is_cut_off, "n3 notices")
         with Client(endpoints) as client, pytest.raises(Compacted):
             client.watch(from_revision=1)
 
