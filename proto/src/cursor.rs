@@ -9,6 +9,7 @@
 //! An import can bring a removed object back under its id, but gives all its values new revisions. A cursor from before
 //! that would get every value again, so it is refused.
 
+use core::fmt::NumBuffer;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -63,7 +64,7 @@ impl Cursors {
 
     /// The cursor of the batch with this revision.
     pub fn at(&self, revision: u64) -> String {
-        format!("{}:{}:{revision}", self.cluster, self.subject)
+        [&self.cluster, &self.subject, revision.format_into(&mut NumBuffer::new())].join(":")
     }
 
     /// The revision of a cursor. `predecessors` has the last revision of each predecessor, by its id.

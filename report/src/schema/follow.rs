@@ -3,9 +3,10 @@
 //! JSON takes up to six bytes for each byte of a value, and a node encodes a batch for each consumer. So the line is
 //! written in pieces, and costs a small buffer, however large the batch is.
 
-use std::io::Write as _;
+use core::fmt::NumBuffer;
+use std::iter::once;
 
-use base64::display::Base64Display;
+use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serializer as _;
 use serde_json::ser::Formatter;
@@ -36,86 +37,108 @@ pub struct Batch<'a> {
 pub struct Piece<'a>(Part<'a>);
 
 enum Part<'a> {
+    /// All before the first item.
+    Head(&'a Batch<'a>),
+    /// All of an item before its value. `open` is the syntax after the key.
+    Key {
+        is_first: bool,
+        key: &'a str,
+        open: &'static str,
+    },
     Syntax(&'static str),
-    Number(u64),
     /// The inside of a string.
     Text(&'a str),
     Base64(&'a [u8]),
+    /// All after the last item, with the revision.
+    Tail(u64),
 }
 
 /// Writes a string without its quotes.
 struct Inside;
 
-impl<'a> Batch<'a> {
+impl Batch<'_> {
     /// The whole line.
-    pub fn line(self) -> String {
+    pub fn line(mut self) -> String {
         let mut line = Vec::new();
         self.pieces().for_each(|piece| piece.write_to(&mut line));
         String::from_utf8(line).expect("JSON is UTF-8")
     }
 
     /// The pieces of the line. Members are sorted by name, as in all our JSON, and items by key.
-    pub fn pieces(mut self) -> impl Iterator<Item = Piece<'a>> + Send {
-        use Part::{Number, Syntax, Text};
+    pub fn pieces(&mut self) -> impl Iterator<Item = Piece<'_>> + Send {
         self.items.sort_unstable_by_key(|(key, _)| *key);
-        let flag = |is_set| Syntax(if is_set { "true" } else { "false" });
-        let quote = || Syntax(if self.cursor.is_some() { "\"" } else { "" });
-        let head = [
-            Syntax(r#"{"after_gap":"#),
-            flag(self.after_gap),
-            Syntax(r#","caught_up":"#),
-            flag(self.caught_up),
-            Syntax(r#","cursor":"#),
-            quote(),
-            self.cursor.map_or(Syntax("null"), Text),
-            quote(),
-            Syntax(r#","items":["#),
-        ];
-        let tail = [
-            Syntax(r#"],"revision":""#),
-            Number(self.revision),
-            Syntax(r#"","schema":""#),
-            Syntax(STATE_FOLLOW),
-            Syntax(r#""}"#),
-        ];
-        let items = self.items.into_iter().enumerate().flat_map(|(nth, it)| item(nth, it));
-        head.into_iter().chain(items).chain(tail).map(Piece)
+        let items = self.items.iter().enumerate().flat_map(|(nth, it)| item(nth, *it));
+        once(Part::Head(self)).chain(items).chain(once(Part::Tail(self.revision))).map(Piece)
+    }
+
+    fn write_head(&self, line: &mut Vec<u8>) {
+        let flag = |is_set| if is_set { "true" } else { "false" };
+        let (gap, caught_up) = (flag(self.after_gap), flag(self.caught_up));
+        append(line, [r#"{"after_gap":"#, gap, r#","caught_up":"#, caught_up, r#","cursor":"#]);
+        serde_json::to_writer(&mut *line, &self.cursor).expect("a vector takes all bytes");
+        append(line, [r#","items":["#]);
     }
 }
 
 /// The parts of one item. Its value is spelt as by [`bytes`](super::bytes).
 fn item(nth: usize, (key, value): Item<'_>) -> impl Iterator<Item = Part<'_>> {
-    let (open, mut text, binary, close) = match value.map(|it| str::from_utf8(it).map_err(|_| it)) {
-        None => (r#"","value":null"#, "", &[][..], "}"),
-        Some(Ok(text)) => (r#"","value":""#, text, &[][..], r#""}"#),
-        Some(Err(binary)) => (r#"","value":{"base64":""#, "", binary, r#""}}"#),
-    };
-    let texts = std::iter::from_fn(move || {
+    let (open, mut text, mut binary, close) =
+        match value.map(|it| str::from_utf8(it).map_err(|_| it)) {
+            None => (r#"","value":null"#, "", &[][..], "}"),
+            Some(Ok(text)) => (r#"","value":""#, text, &[][..], r#""}"#),
+            Some(Err(binary)) => (r#"","value":{"base64":""#, "", binary, r#""}}"#),
+        };
+    let value = std::iter::from_fn(move || {
+        if text.is_empty() {
+            let piece = binary.split_off(..binary.len().min(PIECE_BYTES))?;
+            return (!piece.is_empty()).then_some(Part::Base64(piece));
+        }
         let piece;
         (piece, text) = text.split_at(text.floor_char_boundary(PIECE_BYTES));
-        (!piece.is_empty()).then_some(Part::Text(piece))
+        Some(Part::Text(piece))
     });
-    let start = Part::Syntax(if nth == 0 { r#"{"key":""# } else { r#",{"key":""# });
-    [start, Part::Text(key), Part::Syntax(open)]
-        .into_iter()
-        .chain(texts)
-        .chain(binary.chunks(PIECE_BYTES).map(Part::Base64))
-        .chain([Part::Syntax(close)])
+    once(Part::Key { is_first: nth == 0, key, open }).chain(value).chain(once(Part::Syntax(close)))
 }
 
 impl Piece<'_> {
     /// Appends the piece to a line.
     pub fn write_to(&self, line: &mut Vec<u8>) {
-        let written = match self.0 {
-            Part::Syntax(text) => line.write_all(text.as_bytes()),
-            Part::Number(number) => write!(line, "{number}"),
-            Part::Text(text) => serde_json::Serializer::with_formatter(line, Inside)
-                .serialize_str(text)
-                .map_err(Into::into),
-            Part::Base64(bytes) => write!(line, "{}", Base64Display::new(bytes, &STANDARD)),
-        };
-        written.expect("a vector takes all bytes");
+        match self.0 {
+            Part::Head(batch) => batch.write_head(line),
+            Part::Key { is_first, key, open } => {
+                append(line, [if is_first { r#"{"key":""# } else { r#",{"key":""# }]);
+                escape(line, key);
+                append(line, [open]);
+            }
+            Part::Syntax(text) => append(line, [text]),
+            Part::Text(text) => escape(line, text),
+            Part::Base64(bytes) => {
+                let at = line.len();
+                line.resize(at + bytes.len().div_ceil(3) * 4, 0);
+                STANDARD.encode_slice(bytes, &mut line[at..]).expect("the line has room");
+            }
+            Part::Tail(revision) => {
+                let mut digits = NumBuffer::new();
+                let revision = revision.format_into(&mut digits);
+                append(
+                    line,
+                    [r#"],"revision":""#, revision, r#"","schema":""#, STATE_FOLLOW, r#""}"#],
+                );
+            }
+        }
     }
+}
+
+fn append<const N: usize>(line: &mut Vec<u8>, texts: [&str; N]) {
+    for text in texts {
+        line.extend_from_slice(text.as_bytes());
+    }
+}
+
+/// Appends the inside of a string.
+fn escape(line: &mut Vec<u8>, text: &str) {
+    let written = serde_json::Serializer::with_formatter(line, Inside).serialize_str(text);
+    written.expect("a vector takes all bytes");
 }
 
 impl Formatter for Inside {
@@ -173,7 +196,7 @@ mod tests {
             "revision": "7", "schema": STATE_FOLLOW,
         });
         let items = items.into_iter().rev().collect();
-        let batch =
+        let mut batch =
             Batch { revision: 7, cursor: Some("c"), after_gap: false, caught_up: true, items };
         let mut line = Vec::new();
         for piece in batch.pieces() {

@@ -95,10 +95,11 @@ impl Filter {
     fn passes(&self, event: &Event) -> bool {
         let subject = if self.kind == Kind::Object { object(event) } else { Some(subject(event)) };
         let Some((kind, id, name)) = subject else { return false };
-        let is_whole = matches!(kind, Kind::Lock | Kind::Object) && !self.name.is_empty();
+        let is_whole = matches!(kind, Kind::Lock | Kind::Object);
         kind == self.kind
             && (self.id == 0 || self.id == id)
-            && if is_whole { name == self.name } else { name.starts_with(&self.name) }
+            && (self.name.is_empty()
+                || if is_whole { name == self.name } else { name.starts_with(&self.name) })
             && event.namespace() == &*self.namespace
     }
 }

@@ -47,11 +47,13 @@ impl Events {
     }
 
     /// Adds an event. Its end may stay in the buffer until [`Events::flush`].
-    pub(super) async fn add(&mut self, batch: Batch<'_>) -> Result<()> {
-        let id = batch.cursor.map(|cursor| ["id: ", cursor, "\n"]);
-        for text in id.into_iter().flatten().chain(["data: "]) {
-            self.unsent.extend_from_slice(text.as_bytes());
+    pub(super) async fn add(&mut self, mut batch: Batch<'_>) -> Result<()> {
+        if let Some(cursor) = batch.cursor {
+            for text in ["id: ", cursor, "\n"] {
+                self.unsent.extend_from_slice(text.as_bytes());
+            }
         }
+        self.unsent.extend_from_slice(b"data: ");
         let mut pieces = batch.pieces();
         // Write pieces until the buffer is full, send it, and go on with the rest.
         while pieces.any(|piece| {
