@@ -2,7 +2,7 @@
 //!
 //! Requests wait in one queue. The proposer takes all waiting requests, checks each against the applied state, and
 //! packs the admitted requests into one entry. It proposes the entry in the term in which the requests were admitted.
-//! Later requests accumulate while a few entries are in flight, so entries grow with the load and no timer is needed.
+//! Later requests accumulate while a few entries are in flight, so entries grow with the load.
 //!
 //! Invariants:
 //! - No request is admitted before this node is the ready leader (see [`crate::request::leadership`]). A proposal is
@@ -13,8 +13,10 @@
 //! - No acknowledgement is sent after a sync has failed on this node.
 
 use std::collections::{HashMap, VecDeque};
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_machine::{Admission, Entry, Request, Response, State, limits};
@@ -38,9 +40,14 @@ use crate::store::sync;
 /// Limits on the requests waiting for the proposer. Further requests are refused as overloaded. The limits are large
 /// enough for 64 connections with 256 requests each, or for 256 values of maximum length.
 const QUEUE: Limits = Limits { waiting: "to be proposed", calls_max: 16_384, bytes_max: 256 << 20 };
-/// Maximum number of entries in flight. A higher limit would make entries smaller without making calls faster. The log
-/// writer syncs everything that is queued, and this many entries keep the writer busy.
-const ENTRIES_IN_FLIGHT_MAX: usize = 4;
+/// Number of entries in flight while commits are quick. More would make entries smaller without making calls faster.
+/// The log writer syncs everything that is queued, and this many entries keep the writer busy.
+const USUAL_ENTRIES: usize = 4;
+/// Number of further entries in flight while commits are slow. The first requests of a burst take the usual places, so
+/// the rest would lose a whole sync or round trip.
+const SPARE_ENTRIES: usize = 4;
+/// How long requests wait for a usual place before they may take a spare one. This keeps those entries large, too.
+const SPARE_AFTER: Duration = Duration::from_millis(3);
 
 /// Why one attempt at a request got no answer.
 #[derive(Clone, Debug)]
@@ -131,7 +138,8 @@ impl Proposer {
             quota: Arc::clone(quota),
             requeue: queue.downgrade(),
             keys_in_flight: Arc::default(),
-            in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
+            usual: Arc::new(Semaphore::new(USUAL_ENTRIES)),
+            spare: Arc::new(Semaphore::new(SPARE_ENTRIES)),
             counters: Arc::clone(&counters),
         };
         tasks.spawn(worker.run(waiting));
@@ -202,7 +210,9 @@ struct Worker {
     quota: Arc<Quota>,
     requeue: mpsc::WeakSender<Pending>,
     keys_in_flight: KeysInFlight,
-    in_flight: Arc<Semaphore>,
+    /// The places for entries in flight.
+    usual: Arc<Semaphore>,
+    spare: Arc<Semaphore>,
     counters: Arc<Counters>,
 }
 
@@ -247,8 +257,7 @@ impl Worker {
                 let Some(first) = queue.recv().await else { return };
                 waiting.push_back(first);
             }
-            let permit = Arc::clone(&self.in_flight).acquire_owned().await;
-            let permit = permit.expect("this semaphore is never closed");
+            let permit = self.place().await;
             // Other tasks of this node may be about to queue requests. Yield, so that those can join this entry.
             runtime::yield_now().await;
             let room = limits::REQUESTS_PER_ENTRY_MAX - waiting.len();
@@ -264,6 +273,19 @@ impl Worker {
                 self.propose(open, &epoch, permit).await;
             }
         }
+    }
+
+    /// Waits until another entry may be in flight.
+    async fn place(&self) -> OwnedSemaphorePermit {
+        let mut usual = pin!(Arc::clone(&self.usual).acquire_owned());
+        let place = match runtime::until(runtime::now() + SPARE_AFTER, &mut usual).await {
+            Some(place) => place,
+            None => runtime::select! {
+                place = usual => place,
+                place = Arc::clone(&self.spare).acquire_owned() => place,
+            },
+        };
+        place.expect("these semaphores are never closed")
     }
 
     /// Admits waiting requests until the entry is full. The state is read once, and only now: each request must see

@@ -1,7 +1,7 @@
 //! Scenarios with high-latency links, stalled disks and failed leadership transfers, using the default timers.
 // guarantee: distant-nodes
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_machine::{Command, Request, sessions};
@@ -87,6 +87,28 @@ fn a_write_is_acknowledged_before_a_far_follower_can_have_it() {
         // The same distance delays a write if the quorum needs a far node.
         place(world, &[leader], FARTHEST);
         assert!(work(world, leader).await >= FARTHEST);
+    });
+}
+
+#[test]
+fn eight_entries_share_one_slow_round_trip() {
+    story(3, async |world| {
+        let (leader, _) = settled_leader(world).await;
+        place(world, &[leader], FARTHEST);
+        sim::sleep(ms(2_000)).await;
+        let times = Arc::new(Mutex::new(Vec::new()));
+        for _ in 0..9 {
+            let (world, times) = (Arc::clone(world), Arc::clone(&times));
+            sim::spawn(async move {
+                let took = work(&world, leader).await;
+                times.lock().unwrap().push(took);
+            });
+            sim::sleep(ms(10)).await;
+        }
+        sim::sleep(10 * FARTHEST).await;
+        let times = times.lock().unwrap();
+        let quick = times.iter().filter(|took| **took < FARTHEST * 3 / 2).count();
+        assert_eq!((quick, times.len()), (8, 9), "{times:?}");
     });
 }
 

@@ -23,7 +23,7 @@ use crate::grpc::rules::Ruled as _;
 use crate::runtime;
 
 /// Maximum number of bytes that one stream may have in flight to the log. A single message may exceed the limit. The
-/// limit allows four chunks, because the proposer keeps four entries in flight.
+/// limit allows four chunks, because the proposer usually keeps four entries in flight.
 const WINDOW_BYTES: usize = 2 << 20;
 /// Maximum number of answers queued for the connection. While the queue is full, the node reads no further messages.
 const ANSWERS_AHEAD: usize = 64;

@@ -515,6 +515,7 @@ mod tests {
         assert!(quota.admit_growth(0, || 5000).is_ok(), "what does not grow goes on");
         drop(last);
         assert!(quota.admit_growth(101, || 600).is_err(), "the first is still on its way");
+        assert_eq!(quota.landed(), 100, "a state from before the drop lacks this much");
         drop(first);
         assert!(quota.admit_growth(400, || 600).is_ok());
         assert_eq!(quota.refused(), (2, 0));
