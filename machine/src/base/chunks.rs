@@ -55,7 +55,7 @@ impl std::fmt::Debug for Hash {
 impl EncodeKey for Hash {
     type Owned = Hash;
     fn encode_key(&self, out: &mut KeyBytes) {
-        out.extend_from_slice(&self.0);
+        out.extend_from_slice_copy(&self.0);
     }
 }
 

@@ -190,7 +190,7 @@ pub(crate) mod raw {
 }
 
 /// An encoded key. A write looks a dozen keys up, so a key of the usual length is not allocated.
-pub(crate) type KeyBytes = SmallVec<[u8; 128]>;
+pub(crate) type KeyBytes = SmallVec<u8, 128>;
 
 /// A key, or its leading parts. `Owned` is the key type that a table is declared with.
 pub(crate) trait EncodeKey {
@@ -222,7 +222,7 @@ impl DecodeKey for u8 {
 impl EncodeKey for u64 {
     type Owned = u64;
     fn encode_key(&self, out: &mut KeyBytes) {
-        out.extend_from_slice(&self.to_be_bytes());
+        out.extend_from_slice_copy(&self.to_be_bytes());
     }
 }
 
@@ -259,7 +259,7 @@ impl EncodeKey for &[u8] {
     type Owned = ByteString;
     fn encode_key(&self, out: &mut KeyBytes) {
         Beginning(self).encode_key(out);
-        out.extend_from_slice(&[0, 0]);
+        out.extend_from_slice_copy(&[0, 0]);
     }
 }
 
@@ -288,9 +288,9 @@ impl EncodeKey for Beginning<'_> {
     fn encode_key(&self, out: &mut KeyBytes) {
         for (nth, piece) in self.0.split(|byte| *byte == 0).enumerate() {
             if nth > 0 {
-                out.extend_from_slice(&[0, 0xff]);
+                out.extend_from_slice_copy(&[0, 0xff]);
             }
-            out.extend_from_slice(piece);
+            out.extend_from_slice_copy(piece);
         }
     }
 }

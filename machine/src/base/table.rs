@@ -78,7 +78,7 @@ pub(crate) struct View<'a> {
 pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
     /// The writes in their order. Most steps have only a few.
-    touched: SmallVec<[(Bytes, Touched); 4]>,
+    touched: SmallVec<(Bytes, Touched), 4>,
     /// The contents of the object chunks in the current request, including chunks that are already stored.
     bodies: BTreeMap<Hash, Bytes>,
     /// The cluster clock, in milliseconds.
@@ -340,7 +340,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
 impl<R: DecodeKey, V: Value> Table<(String, R), V> {
     /// The distinct namespaces (first key parts), in order. Each namespace costs one lookup, regardless of its size.
     pub(crate) fn namespaces(&self, view: View<'_>) -> impl Iterator<Item = Result<String, Fault>> {
-        let mut from = Some(KeyBytes::from_slice(&[self.prefix]));
+        let mut from = Some(KeyBytes::from([self.prefix]));
         std::iter::from_fn(move || {
             let start = from.take()?;
             let (key, _) = between(view, Bound::Included(&start), behind(&[self.prefix])).next()?;
@@ -382,7 +382,7 @@ fn decode_key<K: DecodeKey>(key: &[u8]) -> Result<K, Fault> {
 
 /// Returns the upper bound for a range scan over all keys that begin with `leading`.
 fn behind(leading: &[u8]) -> Bound<KeyBytes> {
-    let mut end = KeyBytes::from_slice(leading);
+    let mut end = KeyBytes::from(leading);
     while let Some(last) = end.pop() {
         if last < 0xff {
             end.push(last + 1);

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 #[cfg(feature = "sim")]
 use holdfast_machine::plant::{self, Plant};
 use holdfast_machine::{Change, Event, Fault, changesources, masters};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
@@ -32,7 +32,7 @@ const CHANGE_BYTES: usize = 160;
 #[derive(Debug)]
 pub(crate) struct Revision {
     pub(crate) number: u64,
-    changes: SmallVec<[Change; 1]>,
+    changes: SmallVec<Change, 1>,
     /// The last rows of the objects, masters and change sources that this revision removes.
     last_rows: Vec<Change>,
     bytes: usize,
@@ -183,7 +183,7 @@ impl History {
                     last.last_rows.extend(last_row);
                 }
                 Some(_) | None => {
-                    let (number, changes) = (change.revision, smallvec![change]);
+                    let (number, changes) = (change.revision, SmallVec::from([change]));
                     let (last_rows, events) = (Vec::from_iter(last_row), OnceLock::new());
                     self.revisions.push_back(Arc::new(Revision {
                         number,

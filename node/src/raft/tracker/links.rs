@@ -197,7 +197,7 @@ impl Link {
 
     /// The round-trip time; `None` without a recent measurement.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let mut sorted: SmallVec<[Duration; MEDIAN_OF]> =
+        let mut sorted: SmallVec<Duration, MEDIAN_OF> =
             self.samples.iter().rev().take(MEDIAN_OF).copied().collect();
         sorted.sort_unstable();
         let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied();
